@@ -55,15 +55,17 @@ codes! {
             `connection.bufferLimit` and `http2.initialStreamWindowSize` in a `ClientTrafficPolicy`.",
     }
     Bypassed = "bypassed" {
-        meaning: "Requests can avoid the filter. A Service has no waypoint, is headless, has only \
-            TCP or TLS ports, or another Service selects its pods. Or a gateway's route leads a \
-            covered path to a protected backend without the filter: the route is no target of the \
-            filter's policy, has its own policy, or is on another gateway. Or a route may rewrite \
-            a path that no rule covers into a covered one. In a file of Envoy, a listener or a \
-            filter chain without the filter leads to a protected cluster.",
-        remedy: "Label the Service or its namespace with `istio.io/use-waypoint`, give it a cluster IP, serve \
-            plain HTTP with `appProtocol: http`, and target every Service of these pods. Give a listener or a gateway's route \
-            the filter, or narrow its matches. For a rewrite, cover the client's path with a rule.",
+        meaning: "Requests can reach your service without passing the filter. In an Envoy \
+            configuration, a listener or a filter chain without the filter leads to a protected \
+            cluster. A route may also rewrite a path that no rule covers into a covered path. In a \
+            mesh, a Service has no waypoint, is headless, has only TCP or TLS ports, or another \
+            Service selects its pods. Or a gateway's route sends a covered path to a protected \
+            backend without the filter, because the route is not a target of the filter's policy, \
+            has its own policy, or is on another gateway.",
+        remedy: "Add the filter to the listener or to the gateway's route, or narrow its matches. \
+            For a rewrite, add a rule for the path that the client sends. In a mesh, label the \
+            Service or its namespace with `istio.io/use-waypoint`, give the Service a cluster IP, \
+            serve plain HTTP with `appProtocol: http`, and target every Service of these pods.",
     }
     Capabilities = "capabilities" {
         meaning: "`capability_restriction_config` withholds functions that the module calls. `proxy_on_done` \
@@ -71,85 +73,112 @@ codes! {
         remedy: "Add them to `allowed_capabilities`. `envoy/least-privilege.yaml` has the whole list.",
     }
     ChangedCoverage = "changed-coverage" {
-        meaning: "With `--against`: a rule is removed, narrowed, off or in shadow mode, or such a rule takes \
-            its requests, or a listener has lost the filter. Retries of earlier requests run again.",
-        remedy: "Keep an enforced rule for these requests, or \
-            [stop new requests until retries end](operate/upgrade.md#change-the-configuration).",
+        meaning: "With `--against` or `protect`: some requests are no longer protected, so retries \
+            of earlier requests run again. This happens if you remove a rule, narrow it, switch it \
+            off or put it into shadow mode. It also happens if a rule that is off or in shadow \
+            mode now matches those requests first, or if a listener no longer has the filter.",
+        remedy: "Keep an enforced rule for these requests, or take [planned \
+            downtime](operate/upgrade.md#planned-downtime).",
     }
     ChangedFingerprint = "changed-fingerprint" {
-        meaning: "With `--against`: a rule has another `fingerprint`, or another order of its `headers`. \
-            Retries of earlier requests get 422. It is a warning if the listener changes requests differently.",
-        remedy: "[Keep the old one in `previous`](operate/upgrade.md#change-the-fingerprint) until \
-            its records have expired.",
+        meaning: "With `--against` or `protect`: a rule's `fingerprint` has changed, or the order \
+            of its `headers` has. The fingerprint is the hash by which the filter recognizes the \
+            same request, so retries of earlier requests get 422. If the cause is that the \
+            listener now modifies requests differently, the finding is a warning.",
+        remedy: "[Keep the old settings in \
+            `fingerprint.previous`](operate/upgrade.md#change-the-fingerprint) until the records \
+            that were created with them have expired.",
     }
     ChangedFormat = "changed-format" {
-        meaning: "With `--against`: `store.redis.format` becomes `compact`. Versions 0.1.0 and 0.2.0 can't \
-            read such records, and answer their retries with 503.",
+        meaning: "With `--against` or `protect`: `store.redis.format` changes to `compact`. \
+            Versions 0.1.0 and 0.2.0 can't read compact records, and answer a retry with 503 if \
+            its record is compact.",
         remedy: "[Update every store service and filter first](operate/upgrade.md#change-the-record-format).",
     }
     ChangedKey = "changed-key" {
-        meaning: "With `--against`: a rule has another `header`, or a source of `key.from` is changed or \
-            removed. If either list has an `all`, `ce-id` or `x-amz-sns-message-id`, any difference counts. Retries of \
-            earlier requests get 400, or run again. The same goes for a listener that gives the key's header another \
-            value; if it only may, this is a warning.",
-        remedy: "List both in `key.from`, and remove the old one when its last records have \
-            expired. With `all`, `ce-id` or `x-amz-sns-message-id`, or if a request has different \
-            keys in the sources, use the new list on new paths only, or [stop new requests until \
-            retries end](operate/upgrade.md#change-the-configuration).",
+        meaning: "With `--against` or `protect`: the filter looks for the key in a different \
+            place, so retries of earlier requests get 400, or run again. Either a rule's `header` \
+            has changed, or a source in `key.from` was changed or removed. If the old or the new \
+            list has an `all`, `ce-id` or `x-amz-sns-message-id`, any difference between the lists \
+            is reported. You also get this finding if the listener gives the key's header a \
+            different value. If the listener only may do so, the finding is a warning.",
+        remedy: "List both the old and the new source in `key.from`, and remove the old source \
+            when its last records have expired. That doesn't work with `all`, `ce-id` or \
+            `x-amz-sns-message-id`, or if a request has different keys in the two sources. In \
+            those cases, use the new list on new paths only, or take [planned \
+            downtime](operate/upgrade.md#planned-downtime).",
     }
     ChangedLimit = "changed-limit" {
-        meaning: "With `--against`: a limit on keys, scopes or bodies is stricter, `key.from` has a new \
-            source, or `mcp` is switched off. Retries of earlier requests may get 400 or 413, or no \
-            response under their new JSON-RPC `id`. Or CORS no longer allows the key's header, so browsers send nothing.",
-        remedy: "[Change the clients first](operate/upgrade.md#change-the-configuration), and wait until the \
-            earlier records have expired.",
+        meaning: "With `--against` or `protect`: a request that was accepted before may now fail. \
+            If a limit on keys, scopes or bodies is stricter, or `key.from` has a new source, \
+            retries of earlier requests may get 400 or 413. If `mcp` is switched off, a retry gets \
+            no response under its new JSON-RPC `id`. If CORS no longer allows the key's header, \
+            browsers don't send the request at all.",
+        remedy: "[Change the clients first](operate/upgrade.md#change-the-configuration). Then \
+            wait until the earlier records have expired, and only then change the setting.",
     }
     ChangedNamespace = "changed-namespace" {
-        meaning: "With `--against`: requests get another `namespace`. Retries of earlier requests run again.",
-        remedy: "Use it on new paths or hosts only, or [stop new requests until retries \
-            end](operate/upgrade.md#change-the-configuration).",
+        meaning: "With `--against` or `protect`: requests get a different `namespace`. The filter \
+            then doesn't find their records, so retries of earlier requests run again.",
+        remedy: "Use the new namespace on new paths or hosts only, or take [planned \
+            downtime](operate/upgrade.md#planned-downtime).",
     }
     ChangedPolicy = "changed-policy" {
-        meaning: "With `--against`: `on_abandoned: takeover`, `when_full: evict_completed` or `on_store_error: \
-            allow` is new, so retries of earlier requests can run again. Or a rule with `key.format: \
-            uuid7` admits older keys: it has a longer TTL, or has lost that format or its \
-            `key.not_before`. Or a detached rule becomes inline. Or `on_failure: release` or \
-            `on_unknown: release` is new.",
-        remedy: "Keep the old setting, or accept the risk. For `on_abandoned`, \
-            [reconcile](operate/resolve.md) the abandoned records first. With a longer TTL, set `key.not_before` to \
-            the time of the change. A released key forgets its fingerprint, so `release` suits \
-            [few handlers](guides/partially-applied-handlers.md#simpler-handlers).",
+        meaning: "With `--against` or `protect`: a new setting weakens the protection of retries. \
+            With `on_abandoned: takeover`, `when_full: evict_completed`, `on_store_error: allow`, \
+            `on_failure: release` or `on_unknown: release`, retries of earlier requests can run \
+            again. You also get this finding if a rule with `key.format: uuid7` accepts older keys \
+            than before, because its TTL is longer, or because it no longer has that format or its \
+            `key.not_before`. Finally, you get it if a detached rule becomes inline, so that Envoy \
+            cancels a request whose client disconnects.",
+        remedy: "Keep the old setting, or accept the risk. Before you change `on_abandoned`, \
+            [resolve](operate/resolve.md) the abandoned records. With a longer TTL, set \
+            `key.not_before` to the time of the change. Releasing a key also deletes its \
+            fingerprint, so `release` is safe for only [a few kinds of \
+            handlers](guides/partially-applied-handlers.md#simpler-handlers).",
     }
     ChangedProtect = "changed-protect" {
-        meaning: "With `--against`: `protect` is removed or has another hash key, so retries of earlier \
-            requests get 422; or a key of `protect.keys` is removed or replaced, so they get 409.",
-        remedy: "[Keep an old key](deploy/encryption.md#change-the-key) until its records have expired. Before you \
-            remove `protect` or change the hash key, remove `seal_with` and wait as long, or \
-            [stop new requests until retries end](operate/upgrade.md#change-the-configuration).",
+        meaning: "With `--against` or `protect`: the settings for encryption have changed. If you \
+            remove the setting `protect`, or change its hash key, retries of earlier requests get \
+            422. If you remove or replace an encryption key in `protect.keys`, they get 409.",
+        remedy: "[Keep an old encryption key](deploy/encryption.md#change-the-key) until its \
+            records have expired. Before you remove the setting `protect` or change the hash key, \
+            remove `seal_with`, and wait until the encrypted records have expired. Alternatively, \
+            take [planned downtime](operate/upgrade.md#planned-downtime).",
     }
     ChangedRoute = "changed-route" {
-        meaning: "With `--against`: a route's metadata or `route_metadata` changes, covered requests move to a \
-            route that switches the filter off or chooses another rule, or the listener changes a header, host or port that \
-            chooses the rule. Retries of earlier requests may get another rule, or none. Or a detached route runs inline, \
-            where the retry of a client that gave up gets 424. Or `envoy-snippet` would replace a bootstrap without `--into`.",
+        meaning: "With `--against` or `protect`: retries of earlier requests may get a different \
+            rule, or no rule. This happens if a route's metadata or `route_metadata` changes, or \
+            if covered requests move to a route that switches the filter off or chooses another \
+            rule. It also happens if the listener changes a header, host or port that decides the \
+            rule. You also get this finding if a detached route now runs inline, where a retry \
+            gets 424 if its client gave up on the first request. Finally, you get it if \
+            `envoy-snippet` without `--into` would replace a bootstrap file.",
         remedy: "Give the new rule the [same \
-            settings](operate/upgrade.md#change-the-configuration) as the former one. For an \
-            inline route, follow the warning of `protect` or `envoy-snippet --into`.",
+            settings](operate/upgrade.md#change-the-configuration) as the old rule. If a route now \
+            runs inline, `protect` and `envoy-snippet --into` print a warning that says why. \
+            Follow the advice of that warning.",
     }
     ChangedScope = "changed-scope" {
-        meaning: "With `--against`: requests get another `scope`, its parts have another order, or the \
-            listener gives one of them another value, such as another claim. Retries of earlier requests run again. It is a \
-            warning if the files don't show whether the value changes.",
-        remedy: "Keep the order, which has no other effect. Use another scope on new paths or hosts only, or \
-            [stop new requests until retries end](operate/upgrade.md#change-the-configuration).",
+        meaning: "With `--against` or `protect`: requests get a different scope, which is what \
+            identifies their caller. The filter then doesn't find their records, so retries of \
+            earlier requests run again. This happens if you change `scope` or the order of its \
+            parts, or if the listener gives one part a different value, such as another claim of \
+            the token. If the files don't show whether the value changes, the finding is a \
+            warning.",
+        remedy: "Keep the parts in their old order, which has no other effect. Use a different \
+            scope on new paths or hosts only, or take [planned \
+            downtime](operate/upgrade.md#planned-downtime).",
     }
     ChangedStore = "changed-store" {
-        meaning: "With `--against`: the records are in another place, such as another kind of store, Redis, \
-            database, `run.store`, `key_prefix` or embedded table. Retries of earlier requests run again. Or the \
-            connection to Redis has lost its login or TLS, so they may get 503.",
-        remedy: "First [stop new requests until retries \
-            end](operate/upgrade.md#change-the-configuration). Another address of the same Redis \
-            is safe.",
+        meaning: "With `--against` or `protect`: the filter looks for its records in a different \
+            place, so retries of earlier requests run again. Examples are another kind of store, \
+            another Redis, another database, another `run.store` or `key_prefix`, and another \
+            table of the embedded store. You also get this finding if the connection to Redis no \
+            longer has its login or TLS. In that case, retries may get 503.",
+        remedy: "[Use both stores while you move](reference/move-store.md), or take [planned \
+            downtime](operate/upgrade.md#planned-downtime). A new address for the same Redis is \
+            safe, so in that case pass `--allow changed-store`.",
     }
     ClusterHeader = "cluster-header" {
         meaning: "A route or a mirror takes its cluster from a header, so a client can name one of the filter's \
@@ -293,12 +322,15 @@ codes! {
         remedy: "Remove `disabled`, or enable the filter in the `typed_per_filter_config` of the covered routes.",
     }
     FilterOrder = "filter-order" {
-        meaning: "The filter is behind the router or a rate limit, or in front of authentication, \
-            authorization, the compressor or CORS. For Envoy Gateway, `filterOrder` is compared with the \
-            `SecurityPolicy` resources.",
-        remedy: "Put the filter behind authentication, authorization, the compressor and CORS, and in front \
-            of the upstream's rate limit and the router. With `--into`, [move a rate limit](reference/envoy.md#limit-new-keys) \
-            as the finding says. A limit per caller may stay in front: then allow the finding.",
+        meaning: "The idempotency filter is in the wrong place in the chain. It is behind the \
+            router or a rate limit, or in front of authentication, authorization, the compressor \
+            or CORS. For Envoy Gateway, `filterOrder` is compared with the `SecurityPolicy` \
+            resources.",
+        remedy: "Put the filter behind authentication, authorization, the compressor and CORS. Put \
+            it in front of the router, and in front of a rate limit that protects your service. \
+            With `protect` or `--into`, [move a rate limit](reference/envoy.md#limit-new-keys) as \
+            the finding says. A limit per caller may stay in front of the filter. In that case, \
+            allow the finding.",
     }
     GrpcHttp2 = "grpc-http2" {
         meaning: "The cluster of the service or of the execution listener speaks HTTP/1.1 to covered gRPC \
@@ -332,8 +364,9 @@ codes! {
         remedy: "Put `grpc_web` before the idempotency filter, and set `grpc: protect` in the rule.",
     }
     Hedging = "hedging" {
-        meaning: "The route sends more than one request per claim: a second one while the first still runs.",
-        remedy: "Take `hedge_policy` out of covered routes.",
+        meaning: "With hedging, Envoy sends a second request while the first is still running. The \
+            filter sees only one request, but your service runs both.",
+        remedy: "Remove `hedge_policy` from the routes that your rules cover.",
     }
     HiddenMetrics = "hidden-metrics" {
         meaning: "Envoy's `stats_matcher`, or `telemetry.metrics.matches` of an `EnvoyProxy`, drops metrics \
@@ -341,10 +374,14 @@ codes! {
         remedy: "Keep the [metrics that they need](operate/monitor.md#scrape-the-metrics).",
     }
     IdleConnections = "idle-connections" {
-        meaning: "The cluster of the service has no `idle_timeout`, so [the service closes idle connections \
-            first](reference/limits.md#connections-to-the-service).",
-        remedy: "Add the lines that the finding shows, with a time below the service's own. They keep the cluster's \
-            protocol: new `HttpProtocolOptions` would override its deprecated `http2_protocol_options`.",
+        meaning: "The cluster of your service has no `idle_timeout`, so [your service closes idle \
+            connections before Envoy does](reference/limits.md#connections-to-the-service). If \
+            your service closes a connection just as Envoy sends a request on it, the filter can't \
+            know whether the request ran. By default, the retry then gets 424.",
+        remedy: "Add the lines that the finding shows, with a time that is shorter than your \
+            service's own idle timeout. Use exactly those lines, because they keep the cluster's \
+            protocol. If you added new `HttpProtocolOptions` to a cluster with the deprecated \
+            `http2_protocol_options`, the new options would override the deprecated ones.",
     }
     InternalListener = "internal-listener" {
         meaning: "The bootstrap extension for internal listeners is missing.",
@@ -363,8 +400,10 @@ codes! {
             --skip-uncovered`.",
     }
     Mirroring = "mirroring" {
-        meaning: "The route sends more than one request per claim: its mirror also executes each.",
-        remedy: "Take the mirror out of covered routes. If it has no side effects, allow the finding.",
+        meaning: "The route mirrors requests after they have passed the filter, so the mirror runs \
+            each request too.",
+        remedy: "Remove the mirror from the routes that your rules cover. If the mirror has no \
+            side effects, allow the finding.",
     }
     ModulePath = "module-path" {
         meaning: "A note: the module is not at its path on this machine. It is an error with \
@@ -396,10 +435,12 @@ codes! {
         remedy: "Correct the name or the labels, or validate the file of the target too.",
     }
     NotCompared = "not-compared" {
-        meaning: "With `--against`: a filter has no counterpart, the old configuration is invalid, \
-            or the rules are too complex.",
-        remedy: "Give `--against` the configuration that is running. Give a filter the name of the one that \
-            it replaces, or compare the two alone. Compare complex rules with the [table of \
+        meaning: "With `--against` or `protect`: the new configuration could not be checked for \
+            changes that affect retries. Either a filter has no counterpart in the other \
+            configuration, or the old configuration is invalid, or the rules are too complex.",
+        remedy: "Pass the configuration that is running now to `--against`. If a filter replaces \
+            an old filter, give it the old filter's name, or compare only those two. If the rules \
+            are too complex, check your change against the [tables of \
             changes](operate/upgrade.md#change-the-configuration) yourself.",
     }
     NotInserted = "not-inserted" {
@@ -430,13 +471,16 @@ codes! {
     }
     PathNormalization = "path-normalization" {
         meaning: "A rule matches a path, but `normalize_path`, `merge_slashes` or \
-            `path_with_escaped_slashes_action` is not set, so one path has several spellings. The rule covers them \
-            all, so this is a note, unless `/static/../payments` may be treated otherwise than `/payments`: its \
-            route has other settings or is not in the files, `jwt_authn` or `rbac` in front decides by the path, or a \
-            scope or key has the path.",
-        remedy: "Add the lines that the finding shows to the connection manager. **They change all paths**: \
-            `/a//b/../c` reaches your service as `/a/c`, and `/a%2Fb` gets a 307 to `/a/b`. Leave out `merge_slashes` \
-            if your API needs `//`, and `path_with_escaped_slashes_action` if it needs `%2F`.",
+            `path_with_escaped_slashes_action` is not set. A client can then write the same path \
+            in several spellings. The rule covers all of them, so this finding is usually only a \
+            note. It is a warning if `/static/../payments` may be treated differently than \
+            `/payments`. That is the case if its route has other settings or is not in the files, \
+            if a `jwt_authn` or `rbac` filter in front decides by the path, or if a scope or a key \
+            includes the path.",
+        remedy: "Add the lines that the finding shows to the HTTP connection manager. **These \
+            lines change all paths.** For example, `/a//b/../c` reaches your service as `/a/c`, \
+            and `/a%2Fb` gets a 307 redirect to `/a/b`. Leave out `merge_slashes` if your API \
+            needs `//`, and leave out `path_with_escaped_slashes_action` if it needs `%2F`.",
     }
     PolicyConflict = "policy-conflict" {
         meaning: "An older or more specific `EnvoyExtensionPolicy` replaces the filter's, or the filter's \
@@ -473,8 +517,10 @@ codes! {
         remedy: "Set `body_from: reader` in the filter behind it, or remove the reader.",
     }
     RecordFormat = "record-format" {
-        meaning: "A rule keeps responses above 1 MiB in hash records, so one caller's retries can keep Redis so \
-            busy that others get 503. It is a note with a store service, which may not use Redis.",
+        meaning: "A rule stores responses above 1 MiB in the record format `hash`. With such \
+            records, one caller's retries can keep Redis so busy that other callers get 503. With \
+            a store service, this finding is only a note, because the store service might not use \
+            Redis.",
         remedy: "[Set `store.redis.format: compact`](operate/upgrade.md#change-the-record-format), or lower \
             `max_response_body_bytes`.",
     }
@@ -537,12 +583,13 @@ codes! {
             a Redis listener.",
     }
     RefusedStreams = "refused-streams" {
-        meaning: "A route retries refused HTTP/2 streams, and [the retry guard](reference/execution.md#the-retry-guard) \
-            can't tell them from requests that ran. That filter therefore stops the router's \
-            retry, and the key is blocked. This is only a note if the route also retries on `5xx`, \
-            `gateway-error` or `reset`.",
-        remedy: "Retry on none of these three, and give the route the metadata `filter_metadata: { \
-            idempotency_retry_guard: { only_safe_resets: true } }`.",
+        meaning: "A route retries HTTP/2 streams that the service has refused, but [the retry \
+            guard](reference/execution.md#the-retry-guard) can't tell a refused stream from a \
+            request that ran. The guard therefore stops the router's retry, and the key is \
+            blocked. If the route also retries on `5xx`, `gateway-error` or `reset`, this finding \
+            is only a note.",
+        remedy: "Remove `5xx`, `gateway-error` and `reset` from `retry_on`, and give the route the \
+            metadata `filter_metadata: { idempotency_retry_guard: { only_safe_resets: true } }`.",
     }
     RemoteModule = "remote-module" {
         meaning: "Envoy downloads the native module, and leaves the filter out if that fails.",
@@ -561,17 +608,21 @@ codes! {
         remedy: "Set `on_abandoned: retain`, or a drain time above the longest request.",
     }
     RouteRetries = "route-retries" {
-        meaning: "Retries of a route, cluster, `VirtualService`, `HTTPRoute` or `BackendTrafficPolicy` may run \
-            a request twice, also those after a gRPC status such as `unavailable`, and those that a route asks for \
-            by a header such as `x-envoy-retry-on`. Retries are not reported if [the retry \
-            guard](reference/execution.md#the-retry-guard), an upstream filter, stops them. On a \
-            mesh's gateway, that needs the chart with `detached` among the files. A per-try \
-            timeout is always reported, and so is an `EnvoyFilter` that gives the service's sidecar unsafe retries.",
-        remedy: "Let `idempotency protect` or `envoy-snippet --into` add the retry guard. Or, on covered \
-            routes, retry only on `connect-failure`, `refused-stream` and `reset-before-request`, \
-            and remove `per_try_timeout` and `per_try_idle_timeout`. Then set `trust_route_retries: true`. \
-            To keep the retries of other methods, put a copy of the route for the rules' methods in \
-            front of it.",
+        meaning: "Envoy's own retries may run a request twice. The retries can be set in a route, \
+            a cluster, a `VirtualService`, an `HTTPRoute` or a `BackendTrafficPolicy`. They \
+            include retries after a gRPC status such as `unavailable`, and retries that a route \
+            requests with a header such as `x-envoy-retry-on`. Retries are not reported if [the \
+            retry guard](reference/execution.md#the-retry-guard), an upstream filter, stops them. \
+            On a mesh's gateway, the guard counts only if the files include the chart with \
+            `detached`. A per-try timeout is always reported, and so is an `EnvoyFilter` that \
+            gives the service's sidecar unsafe retries.",
+        remedy: "Let `idempotency protect` or `envoy-snippet --into` add the retry guard. \
+            Alternatively, change the routes that your rules cover. Let them retry only on \
+            `connect-failure`, `refused-stream` and `reset-before-request`, and remove \
+            `per_try_timeout` and `per_try_idle_timeout`. Then set `trust_route_retries: true`. If \
+            other methods should keep their retries, make these changes in a copy of the route \
+            that matches only the rules' methods, and put that copy in front of the original \
+            route.",
     }
     RouteRule = "route-rule" {
         meaning: "A route names a rule that doesn't exist, or the filter ignores the route's metadata because \
@@ -602,17 +653,22 @@ codes! {
         remedy: "Write the moment at which the last lost record was written, in UTC.",
     }
     RulePath = "rule-path" {
-        meaning: "The path of a rule matches no request, or has a placeholder or a list that is compared as text. \
-            As a note: its regex has `\\w`, which takes no letter outside ASCII.",
-        remedy: "For a placeholder or `\\w`, write a prefix up to there, or a regex such as `/payments/[^/]+/refund`. \
-            A regex has to match the whole path, from its first `/`. Give each path of a list its own rule.",
+        meaning: "The path of a rule matches no request, or it contains a placeholder or a list, \
+            which the filter compares as literal text. You get a note if the rule's regex contains \
+            `\\w`, which matches no letters outside ASCII.",
+        remedy: "For a placeholder or `\\w`, write a prefix that ends before that part, or a regex \
+            such as `/payments/[^/]+/refund`. A regex has to match the whole path, from its first \
+            `/`. If you have a list of paths, give each path its own rule.",
     }
     RuleStatuses = "rule-statuses" {
-        meaning: "`release_statuses` lacks 401, 407, 408, 421, 425 or 429, so the class `4xx` replays it. A client that tries again, as \
-                  these statuses ask, gets the same error until the record expires.",
-        remedy: "Your list replaces the default, so include the default statuses. If such a status \
-            can follow an effect, list single statuses in `replay_statuses` in place of `4xx`, \
-            which makes it a failure. To replay it on purpose, list it there.",
+        meaning: "`release_statuses` lacks 401, 407, 408, 421, 425 or 429, so the filter stores \
+            and replays that status like any other `4xx`. These statuses ask the client to try \
+            again, but the client then gets the same error until the record expires.",
+        remedy: "Include the default statuses in `release_statuses`, because your list replaces \
+            the default list. If your service can answer with such a status after a request has \
+            taken effect, list single statuses in `replay_statuses` in place of `4xx`. The filter \
+            then treats that status as a failure. If you want the status to be replayed, list it \
+            in `replay_statuses`.",
     }
     RuleUnchecked = "rule-unchecked" {
         meaning: "So many rules or routes begin alike that the checks for `rule-unreachable` and \
@@ -634,19 +690,26 @@ codes! {
         remedy: "Give each its own `store.redis.key_prefix`.",
     }
     ScopeForgeable = "scope-forgeable" {
-        meaning: "A client can set a header of the `scope`, and get another caller's response. In a bootstrap, no \
-            filter in front is seen to replace it in every covered request. Or `run` listens on a public address \
-            without a `trusted_proxy`. A header beside `authorization`, or beside the `sub` of a single issuer, is \
-            harmless. An authorizer is trusted to always send the headers that it may send. A mesh's resources and a `/config_dump` are not checked.",
-        remedy: "List the header in `internal_only_headers` and let your authentication set it, or use \
-            [a token's claim](guides/payments.md#tell-callers-apart). That list spares the addresses of \
-            `internal_address_config`, such as a balancer's: with that setting, remove the header in \
-            `early_header_mutation_extensions`. Allow the finding if a proxy that no client can avoid sets the \
-            header, or if its value is a secret, such as an API key.",
+        meaning: "The `scope` identifies the caller by a header that a client can set, so a client \
+            can get another caller's stored response. In a bootstrap, you get this finding unless \
+            the file shows that a filter in front replaces the header in every covered request. \
+            With `run`, you get it if `run` listens on a public address without a `trusted_proxy`. \
+            The header is harmless if the scope also includes `authorization`, or the claim `sub` \
+            of a single issuer. The check assumes that an authorization server always sends the \
+            headers that it is allowed to send. The resources of a mesh and a `/config_dump` are \
+            not checked.",
+        remedy: "List the header in `internal_only_headers` and let your authentication set it, or \
+            use [a token's claim](guides/payments.md#tell-callers-apart) as the scope. \
+            `internal_only_headers` doesn't apply to requests from the addresses in \
+            `internal_address_config`, such as a load balancer's. If you have that setting, remove \
+            the header in `early_header_mutation_extensions`. Allow the finding if a proxy that no \
+            client can bypass sets the header, or if the header's value is a secret, such as an \
+            API key.",
     }
     ScopeJwt = "scope-jwt" {
-        meaning: "The scope uses a verified claim, but no `jwt_authn` filter provides it under `metadata_key`. \
-            That is `payload` in Istio, and the name of the provider in Envoy Gateway.",
+        meaning: "The scope uses a claim of a verified token, but no `jwt_authn` filter stores the \
+            token's claims under the scope's `metadata_key`. Istio stores them under `payload`, \
+            and Envoy Gateway under the name of the provider.",
         remedy: "Verify the token in front of the idempotency filter, and make `metadata_key` equal to the \
             provider's `payload_in_metadata`.",
     }
@@ -678,7 +741,9 @@ codes! {
         remedy: "Raise `stream_idle_timeout` above every such timeout.",
     }
     TrustRouteRetries = "trust-route-retries" {
-        meaning: "The retries of a route are safe, but a rule doesn't trust them.",
+        meaning: "A route's retries are safe, but a rule doesn't have `trust_route_retries`. If a \
+            request fails after more than one attempt, its key is therefore blocked, although \
+            nothing ran.",
         remedy: "Set `trust_route_retries: true`, and keep `retry_on` as it is.",
     }
     UnknownKind = "unknown-kind" {
@@ -698,9 +763,9 @@ codes! {
             for the template.",
     }
     UpgradeFilters = "upgrade-filters" {
-        meaning: "An entry of `upgrade_configs` has its own `filters` without this one, so an `Upgrade` header \
-            avoids every rule.",
-        remedy: "Remove `filters` from the entry, or add this filter to them.",
+        meaning: "An entry of `upgrade_configs` has its own list of `filters`, without the \
+            idempotency filter. A request with an `Upgrade` header therefore bypasses every rule.",
+        remedy: "Remove `filters` from the entry, or add the idempotency filter to that list.",
     }
 }
 

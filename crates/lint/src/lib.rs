@@ -126,6 +126,10 @@ pub fn validate_with(
     }
     if let Some(old) = &old {
         against::check(&set, old, options.compare_run_stores, &mut reports);
+
+        for finding in reports.iter_mut().flat_map(|report| &mut report.findings) {
+            finding.advice.push_str(finding.validate_advice);
+        }
     }
 
     let outcome = Outcome::new(&set, reports, &options.allow, ChangeComments::Apply);

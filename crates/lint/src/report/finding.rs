@@ -37,6 +37,10 @@ pub struct Finding {
     /// The code under which version 0.8.0 reports this warning. Allowances for that one cover it too.
     #[serde(skip)]
     pub legacy_code: Option<Code>,
+    /// What only `validate --against` appends to `advice`. A command that generates a file writes it
+    /// despite a warning, so its user has nothing to accept.
+    #[serde(skip)]
+    pub(crate) validate_advice: &'static str,
     /// The beginning of `message`, which says what is wrong.
     #[serde(skip)]
     problem: String,
@@ -74,6 +78,7 @@ impl Finding {
             rule: None,
             cluster: None,
             legacy_code: None,
+            validate_advice: "",
         }
     }
 

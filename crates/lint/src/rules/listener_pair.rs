@@ -18,7 +18,8 @@ use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 /// The remedy for a generated pair that was edited.
-pub const GENERATE: &str = "change the file without the filter, and generate this one again with `idempotency envoy-snippet --into` or `protect`";
+pub const GENERATE: &str = "make the change in your original file, which doesn't have the filter. \
+    Then generate this file again with `idempotency protect` or `envoy-snippet --into`";
 
 pub struct ListenerPair<'m> {
     pub manifest: &'m Manifest,

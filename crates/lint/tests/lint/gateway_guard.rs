@@ -16,7 +16,7 @@ const CLUSTER_FILTERS: &[&str] = &["error/route-retries the route's cluster has 
 /// The two findings for a time limit on each try.
 const PER_TRY: &[&str] = &[
     "error/route-retries each try has a time limit",
-    "warning/route-retries gives up a try",
+    "warning/route-retries gives up on an attempt",
 ];
 const UNSAFE: &str = "retries: { attempts: 2, retryOn: 5xx }";
 const TABLES: &[&str] = &["a", "b"];

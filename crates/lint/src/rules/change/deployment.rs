@@ -199,7 +199,7 @@ impl Deployment {
             let route = changed.find(|route| !is_idle(route))?;
             format!("the route {} chooses its rule differently", route.requests)
         } else if config.route_metadata != new.config.route_metadata {
-            "with another route_metadata, routes that have metadata choose their rule differently"
+            "route_metadata has changed, which changes how routes with metadata choose their rule"
                 .to_owned()
         } else {
             return None;
@@ -209,7 +209,8 @@ impl Deployment {
             Kind::Route,
             "route_metadata",
             format!("{what}, so retries of earlier requests may run again"),
-            "make sure that their rule is still enforced, with the same scope, namespace, key and fingerprint",
+            "make sure that these requests still get an enforced rule, with the same scope, \
+             namespace, key and fingerprint",
         ))
     }
 }

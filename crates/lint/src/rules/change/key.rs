@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use idempotency::config::{KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Rule};
 use idempotency::request::key_sources::places;
 
-use super::{Change, Kind, advice_to_keep, describe_life, pause_advice, store_key_message};
+use super::{Change, Kind, advice_to_keep, describe_life, downtime_advice, store_key_message};
 
 /// The headers with which the filter ignores the sources in the body.
 const EVENT_HEADERS: [&str; 2] = ["ce-id", "x-amz-sns-message-id"];
@@ -20,7 +20,8 @@ pub fn replacement(old: &Rule, new: &Rule) -> Option<Change> {
 
     let (result, advice) = if before.iter().chain(&after).any(silences_others) {
         let advice = format!(
-            "{}. Listing both doesn't help: an `all`, {} each take the place of other sources",
+            "{}. Listing both sources in key.from doesn't help, because an `all`, {} each make the \
+             filter ignore other sources",
             advice_to_keep(old, "source of the key"),
             EVENT_HEADERS.join(" and ")
         );
@@ -30,7 +31,9 @@ pub fn replacement(old: &Rule, new: &Rule) -> Option<Change> {
     } else {
         let result = match new.missing_key {
             MissingKey::Pass => "run again",
-            MissingKey::Reject => "get 400, or run again if they have another key there",
+            MissingKey::Reject => {
+                "get 400, or run again if they have a different key in the new source"
+            }
         };
         (result, advice_to_list_both(old))
     };
@@ -55,14 +58,15 @@ pub fn second_key(old: &Rule, new: &Rule) -> Option<Change> {
     let (setting, cause) = if before != after {
         ("key.from", "key.from has a new source")
     } else if after.len() > 1 && admits_more_keys(old, new) {
-        ("key", "more values count as a key")
+        ("key", "the new key settings accept more values as a key")
     } else {
         return None;
     };
 
     let mut parts = before.iter().flat_map(|source| &source.0);
     let of_searched_body = if parts.any(|part| matches!(part, KeyPart::Body(_))) {
-        ". They run again if the filter had to search their body, which it skips if another source has a key"
+        ". Those retries run again if the filter had to search their body for the key, because the \
+         filter skips that search when another source has a key"
     } else {
         ""
     };
@@ -71,12 +75,13 @@ pub fn second_key(old: &Rule, new: &Rule) -> Option<Change> {
         Kind::Limit,
         setting,
         format!(
-            "rule {}: {cause}, so retries of earlier requests with different keys in two sources get 400, and not their \
-             response{of_searched_body}",
+            "rule {}: {cause}, so retries of earlier requests that have different keys in two \
+             sources get 400 instead of their stored response{of_searched_body}",
             old.name
         ),
         format!(
-            "if clients send such requests, change the clients first, and the setting {} later",
+            "if your clients send such requests, change the clients first. Then wait for {}, and \
+             only then change the setting",
             describe_life(old)
         ),
     ))
@@ -86,10 +91,12 @@ fn advice_to_list_both(old: &Rule) -> String {
     let life = describe_life(old);
 
     format!(
-        "list the old sources ({}) beside the new ones in key.from, and remove them {life} after their last use. That fails \
-         for a request with different keys in two of them; if clients send such requests, {}",
+        "list the old sources ({}) together with the new sources in key.from. Once clients have \
+         stopped using the old sources, wait for {life}, and then remove those sources. This \
+         doesn't work for a request that has different keys in two sources. If your clients send \
+         such requests, {}",
         places(old),
-        pause_advice(&life)
+        downtime_advice(&life)
     )
 }
 

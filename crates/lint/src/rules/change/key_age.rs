@@ -29,7 +29,7 @@ pub fn compare(old: &Rule, new: &Rule) -> Option<Change> {
 
     if new.key_not_before < old.key_not_before {
         let advice = format!(
-            "keep it in rule {} until it is {} old",
+            "keep key.not_before in rule {} until that time is {} in the past",
             new.name,
             shown(new.shortest_ttl())
         );
@@ -42,7 +42,8 @@ pub fn compare(old: &Rule, new: &Rule) -> Option<Change> {
 
 fn admits_old_keys(old: &Rule, setting: &'static str, cause: &str, advice: String) -> Change {
     let message = format!(
-        "rule {}: {cause}, retries whose records are gone can run again, and no longer get 424",
+        "rule {}: {cause}, the filter accepts older keys than before, so a late retry whose record \
+         is gone can run again instead of getting 424",
         old.name
     );
     Change::possible(Kind::Policy, setting, message, advice)

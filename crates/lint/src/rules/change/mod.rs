@@ -21,10 +21,6 @@ use idempotency::config::{Config, Rule, shown};
 pub use self::deployment::{Deployment, plugin_name};
 pub use self::rule::key_headers;
 
-/// Ends the advice of a warning about the listener. A command that doesn't fail for a warning leaves
-/// it out.
-pub const ALLOW_ONCE: &str = ". To accept this change, pass the code to --allow once: a comment would hide the next change too";
-
 /// A configuration, before or after the change.
 #[derive(Clone, Copy)]
 pub struct Version<'a> {
@@ -134,12 +130,12 @@ pub fn longest_life(config: &Config) -> Duration {
 }
 
 /// The advice for a step that loses the records of a configuration. `None` if it has none.
-pub fn advice_to_pause(config: &Config) -> Option<String> {
+pub fn advice_to_take_downtime(config: &Config) -> Option<String> {
     let longest = config
         .enforced_rules()
         .max_by_key(|rule| record_life(rule).0)?;
 
-    Some(pause_advice(&describe_life(longest)))
+    Some(downtime_advice(&describe_life(longest)))
 }
 
 /// How long the records of a rule live, and the setting that says so.
@@ -162,9 +158,11 @@ fn describe_life(rule: &Rule) -> String {
 }
 
 /// The advice for a change that can't keep the records. `life` comes from `describe_life`.
-fn pause_advice(life: &str) -> String {
+fn downtime_advice(life: &str) -> String {
     format!(
-        "accept no new requests until their clients have stopped retrying, at most {life}, and change it then"
+        "take planned downtime (docs/operate/upgrade.md#planned-downtime): stop your clients from \
+         starting new operations, wait until they have stopped retrying, at most {life}, and only \
+         then make the change"
     )
 }
 
@@ -176,15 +174,17 @@ fn store_key_message(old: &Rule, new: &Rule, what: &str, result: &str) -> String
     };
 
     format!(
-        "requests of rule {} would get another {what}{from}, so retries of earlier ones would {result}",
+        "requests of rule {} would get another {what}{from}, so retries of earlier requests would \
+         {result}",
         old.name
     )
 }
 
 fn advice_to_keep(old: &Rule, setting: &str) -> String {
     format!(
-        "keep the old {setting} for these requests, and use the new one on new paths or hosts only. No setting finds the old \
-         records otherwise: {}",
-        pause_advice(&describe_life(old))
+        "keep the old {setting} for these requests, because the filter needs it to find their \
+         records. Use the new {setting} on new paths or hosts only. If these requests need the new \
+         {setting} too, {}",
+        downtime_advice(&describe_life(old))
     )
 }

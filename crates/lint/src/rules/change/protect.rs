@@ -2,7 +2,7 @@
 
 use idempotency::config::ProtectConfig;
 
-use super::{Change, Kind, Version, pause_advice};
+use super::{Change, Kind, Version, downtime_advice};
 
 /// Finds the changes of `protect` that make old records unreadable. `life` says in words how long
 /// those records live.
@@ -17,8 +17,12 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         let change = Change::certain(
             Kind::HashKey,
             "protect",
-            "without protect, the encrypted records can't be read, and their retries would get 422",
-            format!("remove only seal_with, and the rest of protect {life} later"),
+            "without protect (the setting for encryption), the filter can't read the encrypted \
+             records, so their retries would get 422",
+            format!(
+                "first remove only seal_with, so that new records are not encrypted. Then wait for \
+                 {life}, and only then remove the rest of protect"
+            ),
         );
         return vec![Change {
             is_certain: is_sealing,
@@ -49,9 +53,10 @@ fn hash_key_change(
             unless_same_key(is_certain)
         ),
         format!(
-            "keep the key. To replace it, remove seal_with, which leaves new records unprotected, and change the key {life} \
-             later; or {}",
-            pause_advice(life)
+            "keep the old hash key. To replace the hash key, first remove seal_with, which leaves \
+             new records unencrypted. Then wait for {life}, and only then change the hash key. \
+             Alternatively, {}",
+            downtime_advice(life)
         ),
     );
     Some(Change {
@@ -83,12 +88,15 @@ fn seal_key_changes(
             Kind::SealKey,
             "protect.keys",
             format!(
-                "protect: the key {} is gone, so the responses that it encrypted can't be replayed{}",
+                "protect: the encryption key {} is gone, so the filter can't replay the responses \
+                 that were encrypted with it{}",
                 key.id,
                 unless_same_key(is_certain)
             ),
             format!(
-                "give a new key a new id, and keep the old one in keys until {life} after seal_with last named it"
+                "give each new encryption key a new id, and keep the old one in keys. Once \
+                 seal_with no longer specifies the old encryption key, wait for {life}, and only \
+                 then remove it"
             ),
         );
         changes.push(Change {
@@ -124,6 +132,6 @@ fn unless_same_key(is_certain: bool) -> &'static str {
     if is_certain {
         ""
     } else {
-        ", unless the new variable has the same key"
+        ", unless the new environment variable has the same value as the old one"
     }
 }

@@ -7,7 +7,7 @@ use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
 use super::choice::{Choice, choice, keeps_records};
-use super::{describe_life, pause_advice, route_moves};
+use super::{describe_life, downtime_advice, route_moves};
 use crate::codes::Code;
 use crate::report::{Finding, Severity};
 
@@ -45,10 +45,14 @@ pub fn compare(old: FilterPosition<'_>, new: FilterPosition<'_>) -> Vec<Finding>
                 Code::ChangedRoute,
                 (&path, visited.route().span()),
                 format!(
-                    "a route {what} for requests of rule {}, so retries of earlier ones would run again",
+                    "a route {what} for requests of rule {}, so retries of earlier requests would \
+                     run again",
                     rule.name
                 ),
-                format!("{undo}. Otherwise, {}", pause_advice(&describe_life(rule))),
+                format!(
+                    "{undo}. If you need this change, {}",
+                    downtime_advice(&describe_life(rule))
+                ),
             ));
         }
     });
@@ -76,7 +80,8 @@ fn has_choice(site: FilterPosition<'_>, table: &Node, rules: &RuleSet<'_>) -> bo
 /// What the route does, and how to undo it. `None` if a retry still finds its record.
 fn harm(choice: &Choice<'_>, old: &Rule, config: &Config) -> Option<(String, &'static str)> {
     let Choice::Rule(name) = choice else {
-        let undo = "remove the filter from the route's typed_per_filter_config, and `off` from its metadata";
+        let undo = "remove the filter from the route's typed_per_filter_config, and remove `off` \
+            from the route's metadata";
         return Some(("switches the filter off".to_owned(), undo));
     };
 
@@ -84,6 +89,7 @@ fn harm(choice: &Choice<'_>, old: &Rule, config: &Config) -> Option<(String, &'s
     let is_harmful = named.mode != Mode::Enforce || !keeps_records(old, named);
 
     // A change of the rule itself has its own finding.
-    let undo = "enforce that rule, with the same scope, namespace and key";
+    let undo = "enforce the rule that the route specifies, and give it the same scope, namespace \
+        and key as the old rule";
     (is_harmful && named.name != old.name).then(|| (format!("names the rule {name}"), undo))
 }

@@ -16,7 +16,7 @@ use idempotency_model::paths::trie::Hosts;
 use serde_json::{Value, json};
 
 use super::choice::{Choice, choice, keeps_records};
-use super::{describe_life, pause_advice};
+use super::{describe_life, downtime_advice};
 use crate::codes::Code;
 use crate::report::{Finding, Severity};
 
@@ -80,10 +80,12 @@ pub fn compare(
         Severity::Warning,
         Code::ChangedRoute,
         (&new_table.path, new_table.node.span()),
-        "the files don't show whether covered requests move to a route that switches the filter off or names another \
-         rule, so retries of earlier ones may run again"
+        "the files don't show whether protected requests move to a route that switches the filter \
+         off or chooses another rule. If they do, retries of earlier requests may run again"
             .to_owned(),
-        "make sure that the changed routes still take all of their covered requests".to_owned(),
+        "make sure that the changed routes still match all the protected requests that they \
+         matched before"
+            .to_owned(),
     ))
 }
 
@@ -277,13 +279,14 @@ impl<'a> Search<'a> {
             Code::ChangedRoute,
             (&place, Route::from(to.route.levels[0]).span()),
             format!(
-                "requests of rule {} {verb} move to a route that {what}, so retries of earlier ones {verb} run again (such as \
-                 {method} {host}{path})",
+                "requests of rule {} {verb} move to a route that {what}, so retries of earlier \
+                 requests {verb} run again (such as {method} {host}{path})",
                 rule.name
             ),
             format!(
-                "keep their former route in front of this one, under the same domains. Otherwise, {}",
-                pause_advice(&describe_life(rule))
+                "keep the former route of these requests in front of this route, under the same \
+                 domains. If the requests have to move, {}",
+                downtime_advice(&describe_life(rule))
             ),
         )
     }

@@ -9,7 +9,7 @@ use idempotency::config::{
 };
 
 use super::{
-    Change, Kind, advice_to_keep, describe_life, key, key_age, pause_advice, store_key_message,
+    Change, Kind, advice_to_keep, describe_life, downtime_advice, key, key_age, store_key_message,
 };
 
 const UUID_LENGTH: usize = 36;
@@ -26,8 +26,8 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
                 old.name
             ),
             format!(
-                "keep an enforced rule for them. If they need no protection any more, {}",
-                pause_advice(&describe_life(old))
+                "keep an enforced rule for these requests. If they no longer need protection, {}",
+                downtime_advice(&describe_life(old))
             ),
         )];
     };
@@ -62,10 +62,15 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
             Kind::Policy,
             "on_abandoned",
             format!(
-                "rule {}: if it has abandoned records, their retries run again, and no longer get 424",
+                "rule {}: with the new on_abandoned: takeover, the retry of an abandoned request \
+                 (usually one that a crash interrupted) runs again instead of getting 424",
                 old.name
             ),
-            format!("set on_abandoned: retain in rule {}, or reconcile those records first", new.name),
+            format!(
+                "set on_abandoned: retain in rule {}, or resolve the abandoned records before the \
+                 change (docs/operate/resolve.md)",
+                new.name
+            ),
         ));
     }
 
@@ -75,9 +80,9 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
 /// What happens to a request of this rule that runs inline, and to its retry.
 pub(super) fn price_of_inline(rule: &Rule) -> &'static str {
     if rule.on_unknown == OnFailure::Release {
-        "a client that gives up cancels its request, and its retry runs again"
+        "Envoy cancels a request whose client disconnects, and its retry runs again"
     } else {
-        "a client that gives up cancels its request, and its retry gets 424"
+        "Envoy cancels a request whose client disconnects, and its retry gets 424"
     }
 }
 
@@ -103,12 +108,14 @@ fn release_changes(old: &Rule, new: &Rule) -> Vec<Change> {
             Kind::Policy,
             setting,
             format!(
-                "rule {}: with the new {setting}: release, a retry after {outcome} runs again, and no longer gets 424",
+                "rule {}: with the new {setting}: release, a retry after {outcome} runs again \
+                 instead of getting 424",
                 old.name
             ),
             format!(
-                "keep {setting}: retain in rule {}. A released key forgets its fingerprint, so it also runs with another \
-                 body: docs/guides/partially-applied-handlers.md#simpler-handlers",
+                "keep {setting}: retain in rule {}. Releasing a key deletes its record, including \
+                 the fingerprint, so a request with that key runs even if it has another body \
+                 (docs/guides/partially-applied-handlers.md#simpler-handlers)",
                 new.name
             ),
         ));
@@ -125,7 +132,8 @@ fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
         let is_reordered =
             scope_parts(old).iter().collect::<BTreeSet<_>>() == scope_parts(new).iter().collect();
         let advice = if is_reordered {
-            "list the parts in their old order: it is part of the store key, and has no other effect"
+            "list the parts in their old order. The filter needs that order to find the existing \
+             records, and the order has no other effect"
                 .to_owned()
         } else {
             advice_to_keep(old, "scope")
@@ -197,12 +205,15 @@ fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
             Kind::Fingerprint,
             "fingerprint",
             format!(
-                "rule {}: its requests get another fingerprint, so retries of earlier ones get 422",
+                "rule {}: its requests get another fingerprint (the hash by which the filter \
+                 recognizes the same request), so retries of earlier requests get 422",
                 old.name
             ),
             format!(
-                "list the old one in fingerprint.previous of rule {} for {}. With several Envoys, first add the new one to \
-                 previous on all of them",
+                "list the old fingerprint settings in fingerprint.previous of rule {}, and keep \
+                 them there for {}. If you have several Envoys, first add the new settings to \
+                 fingerprint.previous on all of them \
+                 (docs/operate/upgrade.md#change-the-fingerprint)",
                 new.name,
                 describe_life(old)
             ),
@@ -217,11 +228,13 @@ fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
         Kind::Fingerprint,
         "fingerprint",
         format!(
-            "rule {}: an entry of fingerprint.previous is gone, so retries get 422 if their records were made with it",
+            "rule {}: an entry of fingerprint.previous is gone, so retries get 422 if their \
+             records were created with that entry's settings",
             old.name
         ),
         format!(
-            "keep it in rule {} until {} after it was last the fingerprint",
+            "keep the entry in rule {} until {} after the filter last used those settings for new \
+             records",
             new.name,
             describe_life(old)
         ),
@@ -235,13 +248,17 @@ fn grpc_change(old: &Rule, new: &Rule) -> Option<Change> {
     let Some(after) = &new.grpc_calls else {
         let (kind, result) = match new.grpc {
             Unprotectable::Pass => (Kind::Coverage, "run again"),
-            Unprotectable::Reject => (Kind::Limit, "get UNIMPLEMENTED, and not their response"),
+            Unprotectable::Reject => (
+                Kind::Limit,
+                "get UNIMPLEMENTED instead of their stored response",
+            ),
         };
         return Some(Change::certain(
             kind,
             "grpc",
             format!(
-                "rule {}: its gRPC calls are no longer protected, so retries of earlier ones {result}",
+                "rule {}: its gRPC calls are no longer protected, so retries of earlier calls \
+                 {result}",
                 old.name
             ),
             format!(
@@ -260,12 +277,13 @@ fn grpc_change(old: &Rule, new: &Rule) -> Option<Change> {
         Kind::Limit,
         "grpc_end_timeout",
         format!(
-            "rule {}: with the new grpc_end_timeout, retries of earlier calls that stay open longer get UNIMPLEMENTED, and not \
-                 their response",
+            "rule {}: grpc_end_timeout is shorter, so retries of earlier calls get UNIMPLEMENTED \
+             instead of their stored response if they stay open for longer than the new timeout",
             old.name
         ),
         format!(
-            "change the clients first, and the setting {} later",
+            "change the clients first, so that they meet the new limit. Then wait for {}, and only \
+             then change the setting",
             describe_life(old)
         ),
     ))
@@ -314,14 +332,14 @@ fn limit_changes(old: &Rule, new: &Rule) -> Vec<Change> {
         changes.push(narrower_limit(
             old,
             "key.format",
-            "a key that is no UUID get 400",
+            "a key that is not a UUID get 400",
         ));
     }
     if old.key.format != KeyFormat::Uuid7 && new.key.format == KeyFormat::Uuid7 {
         changes.push(narrower_limit(
             old,
             "key.format",
-            "a key that is no UUID of version 7 get 400",
+            "a key that is not a UUID of version 7 get 400",
         ));
     }
     if new.key.max_length < longest_key {
@@ -365,11 +383,13 @@ fn narrower_limit(old: &Rule, setting: &'static str, result: &str) -> Change {
         Kind::Limit,
         setting,
         format!(
-            "rule {}: with the new {setting}, retries of earlier requests with {result}, and not their response",
+            "rule {}: with the new {setting}, retries of earlier requests with {result} instead of \
+             their stored response",
             old.name
         ),
         format!(
-            "change the clients first, and the setting {} later",
+            "change the clients first, so that they meet the new limit. Then wait for {}, and only \
+             then change the setting",
             describe_life(old)
         ),
     )

@@ -6,7 +6,7 @@ use idempotency::config::{
 use idempotency::store::embedded::Geometry;
 
 use super::deployment::{Plugin, Server};
-use super::{Change, Kind, Version, pause_advice};
+use super::{Change, Kind, Version, downtime_advice};
 use crate::run_store::RunStoreChange;
 
 /// A change by which the records are lost.
@@ -44,8 +44,9 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
                 changes.push(Change::possible(
                     Kind::Policy,
                     "store.shared_data.when_full",
-                    "if the table gets full, it drops records of earlier requests, and their retries run again",
-                    "keep when_full: reject, unless the service tolerates that",
+                    "with when_full: evict_completed, a full embedded store deletes the records of \
+                     earlier requests, and their retries run again",
+                    "keep when_full: reject, unless your service can safely run a request twice",
                 ));
             }
 
@@ -61,7 +62,9 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
                 changes.push(Change::possible(
                     Kind::Format,
                     "store.redis.format",
-                    "a filter of version 0.2.0 or earlier on the same Redis can't read compact records, and refuses their retries with 503",
+                    "a filter of version 0.2.0 or earlier can't read compact records. If such a \
+                     filter uses the same Redis, it refuses the retries of those records' requests \
+                     with 503",
                     "first update every store service and filter, and give the Redis user the permissions for compact records",
                 ));
             }
@@ -86,8 +89,9 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         changes.push(Change::possible(
             Kind::Policy,
             "on_store_error",
-            "while the store doesn't answer, retries of earlier requests run again",
-            "keep on_store_error: deny, unless the service tolerates that",
+            "with on_store_error: allow, retries of earlier requests run again while the store \
+             doesn't answer",
+            "keep on_store_error: deny, unless your service can safely run a request twice",
         ));
     }
 
@@ -107,10 +111,12 @@ fn link_change(old: Version<'_>, new: Version<'_>) -> Option<Change> {
         Kind::Store,
         "store",
         format!(
-            "the cluster of Redis no longer has {}: if Redis needs that, all covered requests and their retries get 503",
+            "the cluster of Redis no longer has {}. If your Redis requires that, all protected \
+             requests and their retries get 503",
             lost.join(" and ")
         ),
-        "keep it: `protect` needs its settings, and `envoy-snippet` needs its options for Redis each time",
+        "restore what is missing. `protect` takes it from the `envoy` section of your settings. \
+         `envoy-snippet` needs its options for Redis each time you run it",
     ))
 }
 
@@ -118,11 +124,13 @@ fn link_change(old: Version<'_>, new: Version<'_>) -> Option<Change> {
 fn loss_to_change(loss: Loss, life: &str) -> Change {
     let Loss { setting, unless } = loss;
     let message = format!(
-        "another {setting} would lose the records, and retries of earlier requests would run again"
+        "switching to another {setting} would lose the records, and retries of earlier requests \
+         would run again"
     );
     let advice = format!(
-        "keep it. The filter can't move records, so the only other way is to {}",
-        pause_advice(life)
+        "keep the old store, because the filter can't move records. If you need the new store, \
+         chain two proxies as docs/reference/move-store.md describes, or {}",
+        downtime_advice(life)
     );
 
     match unless {
@@ -167,7 +175,10 @@ fn table_loss(
     let is_shown_on_one_side = old_plugin.is_some() || new_plugin.is_some();
     is_shown_on_one_side.then_some(Loss {
         setting: "vm_id, name or root_id",
-        unless: Some("they are the same: only one side shows them"),
+        unless: Some(
+            "those names are unchanged. Only one of the two configurations shows them, so they \
+             can't be compared",
+        ),
     })
 }
 
@@ -226,11 +237,13 @@ fn table_size_change(
     Some(Change::certain(
         Kind::Store,
         "store.shared_data.max_records",
-        "another store.shared_data.max_records would lose the records, and retries of earlier requests would run again",
+        "switching to another store.shared_data.max_records would lose the records, and retries of \
+         earlier requests would run again",
         format!(
-            "keep it. The Wasm module rejects another size until Envoy restarts or the table has a new namespace, and both \
-                 begin empty: {}",
-            pause_advice(life)
+            "keep the old max_records. The Wasm module rejects another size until Envoy restarts \
+             or the embedded store gets a new namespace, and in both cases the store starts empty. \
+             If you need the new size, {}",
+            downtime_advice(life)
         ),
     ))
 }

@@ -99,7 +99,8 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
             Kind::Unknown,
             "rules",
             "the rules are too complex to tell whether requests move from one to another",
-            "compare the store keys that `idempotency explain` prints for typical requests",
+            "run `idempotency explain` for typical requests with both the old and the new \
+             settings, and check that the store key (the record ID) stays the same",
         ));
     }
 

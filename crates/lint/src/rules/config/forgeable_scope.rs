@@ -60,10 +60,12 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
 
         if way.is_internal_only(header) && !matches!(origin, HeaderOrigin::Copied(_)) {
             message.push_str(
-                ". internal_only_headers doesn't remove it behind a balancer whose address is in internal_address_config",
+                ". internal_only_headers doesn't remove it from requests that come through a load \
+                 balancer whose address is in internal_address_config",
             );
             advice = format!(
-                "{REMOVE_EARLY}, or remove internal_address_config. If no client comes by way of such an address, {ACCEPT}"
+                "{REMOVE_EARLY}, or remove internal_address_config. If no client's request comes \
+                 through such an address, {ACCEPT}"
             );
         }
 
@@ -124,37 +126,54 @@ fn describe(
         HeaderOrigin::Envoy => return None,
         HeaderOrigin::Partly { filter, gap } => (
             format!(
-                "{filter} doesn't set {header} in every covered request, so a client may pose as another caller: {gap}"
+                "{filter} doesn't set {header} in every covered request, because {gap}. A client \
+                 may then send that header itself, pose as another caller, and get that caller's \
+                 stored responses"
             ),
             format!(
-                "{}, or let that filter always set it",
-                removal("list the header in internal_only_headers, which removes the client's own")
+                "{}, or make that filter set the header in every request",
+                removal(
+                    "list the header in internal_only_headers, so that Envoy removes the value \
+                     that a client sends"
+                )
             ),
         ),
         HeaderOrigin::Copied(filter) => (
             format!(
-                "{filter} copies what a client may set, and {header} gets that value, so a client can pose as another caller"
+                "{filter} copies a value that a client may set, and {header} gets that value. A \
+                 client can therefore pose as another caller, and get that caller's stored \
+                 responses"
             ),
             format!(
-                "let your authentication set the copied header first. If no client can set it, {ACCEPT}"
+                "let your authentication set the copied header before that filter runs. If no \
+                 client can set the copied header, {ACCEPT}"
             ),
         ),
         HeaderOrigin::Unseen(filters) => (
             format!(
-                "the file doesn't show that {} sets {header}: if nothing does, a client can pose as another caller",
+                "the file doesn't show that {} sets {header}. If nothing sets that header, a \
+                 client can send it, pose as another caller, and get that caller's stored \
+                 responses",
                 filters.join(" or ")
             ),
             format!(
-                "{}. If your authentication replaces the client's own, or {IS_SECRET}, {ACCEPT}",
-                removal("list it in internal_only_headers")
+                "{}. If your authentication replaces the value that a client sends, or \
+                 {IS_SECRET}, {ACCEPT}",
+                removal(
+                    "list it in internal_only_headers, so that Envoy removes the value that a \
+                     client sends"
+                )
             ),
         ),
         HeaderOrigin::Client => (
             format!(
-                "no filter sets {header}, so a client can pose as another caller, unless a proxy in front sets it"
+                "no filter sets {header}, the header that identifies the caller. Unless a proxy in \
+                 front of Envoy sets that header, a client can pose as another caller, and get \
+                 that caller's stored responses"
             ),
             format!(
-                "let your authentication set it, or use a claim of jwt_authn as the scope. Behind such a proxy, or {IS_SECRET}, {ACCEPT}"
+                "let your authentication set it, or use a claim of jwt_authn as the scope. If a \
+                 proxy that no client can bypass sets the header, or {IS_SECRET}, {ACCEPT}"
             ),
         ),
     })

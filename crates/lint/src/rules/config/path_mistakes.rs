@@ -38,14 +38,17 @@ fn in_literal(path: &str) -> Option<PathMistake> {
             message: format!(
                 "{pattern} is not a wildcard: exact and prefix are compared as text, so {path} covers hardly any request"
             ),
-            advice: "write a prefix up to there, or a regex such as \"/payments/[^/]+/refund\"",
+            advice: "write a prefix that ends before that part, or a regex such as \
+                \"/payments/[^/]+/refund\"",
         });
     }
 
     // A semicolon alone begins a parameter of a segment.
     let is_list = path.contains([',', '|']) || path.contains(";/");
     is_list.then(|| PathMistake {
-        message: format!("{path} is one path and no list, so it covers hardly any request"),
+        message: format!(
+            "{path} is read as one path, not as a list, so it covers hardly any request"
+        ),
         advice: "give each path a rule of its own",
     })
 }

@@ -26,7 +26,8 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
     let setting = format!("rules[{index}].max_response_body_bytes");
     let at = (filter.path.as_str(), filter.plugin.span_at(&setting));
     let message = format!(
-        "rule {} keeps responses above 1 MiB in hash records: one caller's retries can keep Redis so busy that others get 503",
+        "rule {} stores responses above 1 MiB in the record format hash. With such records, one \
+         caller's retries can keep Redis so busy that other callers get 503",
         rule.name
     );
     let advice = "set format: compact in store.redis, or lower max_response_body_bytes to 1MiB";

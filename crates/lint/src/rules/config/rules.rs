@@ -149,7 +149,8 @@ fn warn_of_unrouted(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
             "rule {} covers nothing: no route of this file takes requests that it matches",
             rule.name
         ),
-        "compare its hosts and its path with the domains and matches of the routes: a rule sees a path before any rewrite of a route",
+        "compare its hosts and its path with the domains and matches of the routes. A rule sees \
+         the path as it is before a route rewrites it",
     );
 }
 
@@ -233,7 +234,8 @@ fn check_word_class(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
 
     if rule.mode != Mode::Off && path_mistakes::has_ascii_word_class(as_written) {
         let message = format!(
-            "\\w takes only ASCII, so rule {} doesn't cover a path with jos%C3%A9 there, and its retry runs again",
+            "\\w matches only ASCII, so rule {} doesn't cover a path that has other letters in \
+             that place, such as jos%C3%A9. The retry of such a request runs again",
             rule.name
         );
         let advice = "if your service takes such paths, write [^/]+ for a segment";

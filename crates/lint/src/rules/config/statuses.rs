@@ -84,7 +84,8 @@ fn advice(statuses: &StatusRules, pinned: &[u16]) -> String {
     released.dedup();
 
     format!(
-        "write release_statuses: {released:?}. If one of these can follow an effect, leave it out, and list single \
+        "write release_statuses: {released:?}. If your service can answer with one of these \
+         statuses after a request has taken effect, leave that status out, and list single \
          statuses in replay_statuses in place of 4xx"
     )
 }

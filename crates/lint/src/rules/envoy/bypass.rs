@@ -14,8 +14,9 @@ use super::rewrites;
 use crate::codes::Code;
 use crate::report::Report;
 
-const ADVICE: &str = "give it the filter with the same rules and store, as `--into` does for each --listener (for `protect`: \
-                      envoy.listeners), or keep covered requests out of it";
+const ADVICE: &str = "add the filter to this listener too, with the same rules and store, as \
+    `--into` does for each --listener (for `protect`, list the listener in envoy.listeners). Or \
+    keep covered requests out of it";
 
 /// The clusters to which a listener may send covered requests.
 #[derive(Default)]
@@ -133,7 +134,8 @@ fn report_manager(
     };
 
     let message = format!(
-        "{} has a filter chain without the idempotency filter, which {action}: each retry there runs again",
+        "{} has a filter chain without the idempotency filter, which {action}. Every retry that \
+         arrives there runs again",
         listener.title()
     );
     report.warn(
@@ -155,10 +157,12 @@ fn report_tcp_proxy(listener: Listener<'_>, protected: &Backends, report: &mut R
     };
 
     let message = format!(
-        "{} passes connections on to the cluster {cluster}, past the idempotency filter: each retry there runs again",
+        "{} passes connections on to the cluster {cluster} without the idempotency filter. Every \
+         retry that arrives there runs again",
         listener.title()
     );
-    let advice = "give it a connection manager with the filter, or keep covered requests out of it";
+    let advice = "give this listener an HTTP connection manager with the filter, or keep covered \
+        requests out of it";
     report.warn(Code::Bypassed, (listener.path(), span), message, advice);
     true
 }

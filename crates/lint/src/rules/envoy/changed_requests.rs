@@ -12,7 +12,7 @@ use crate::codes::Code;
 use crate::report::Report;
 
 const ACCEPT: &str =
-    "then accept this with the comment `# validate --allow request-changed` in Envoy's file";
+    "Then accept this with the comment `# validate --allow request-changed` in Envoy's file";
 
 /// What a change can do to a retry. The worst comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,19 +68,20 @@ fn check_filter(
         format!("changes {}", names.join(" and "))
     } else {
         format!(
-            "may change {}, for all that the files show,",
+            "may change {} (the files don't show whether it does)",
             names.join(" or ")
         )
     };
     let message = format!(
-        "{} {action} before the idempotency filter sees the request: {}",
+        "{} {action} before the idempotency filter sees the request. {}",
         effects.name(),
         harm.consequence()
     );
 
     let advice = if is_authorization(effects) && change == Change::Unseen {
         format!(
-            "if its server changes none of that, set decoder_header_mutation_rules: {{ disallow_system: true, allow_envoy: true }}. Otherwise {}",
+            "if your authorization server changes none of that, set decoder_header_mutation_rules: \
+             {{ disallow_system: true, allow_envoy: true }}. Otherwise {}",
             harm.advice()
         )
     } else {
@@ -215,7 +216,7 @@ fn check_early_changes(
 
 fn warn_of_early_change(action: &str, header: &str, at: (&str, Span), report: &mut Report) {
     let message = format!(
-        "{action} the key's header {header} before the idempotency filter sees the request: {}",
+        "{action} the key's header {header} before the idempotency filter sees the request. {}",
         Harm::OtherKey.consequence()
     );
 
@@ -225,19 +226,28 @@ fn warn_of_early_change(action: &str, header: &str, at: (&str, Span), report: &m
 impl Harm {
     const fn consequence(self) -> &'static str {
         match self {
-            Self::Uncovered => "a rule for what clients send can miss it, and each retry then runs",
-            Self::OtherKey => "a retry that gets another key, or passes without one, runs again",
-            Self::OtherFingerprint => "a retry that is changed in another way gets 422",
+            Self::Uncovered => {
+                "A rule that matches what clients send may not match the changed request, and \
+                 every retry then runs again"
+            }
+            Self::OtherKey => {
+                "If a retry gets a different key, or passes without a key, it runs again"
+            }
+            Self::OtherFingerprint => {
+                "If a retry is changed differently than its first request, it gets 422"
+            }
         }
     }
 
     fn advice(self) -> String {
         let step = match self {
             Self::Uncovered => "let the rules match the request as that filter passes it on",
-            Self::OtherKey => "see that each retry keeps the key of its first try",
-            Self::OtherFingerprint => "see that each retry is changed as its first try was",
+            Self::OtherKey => "make sure that each retry gets the same key as its first request",
+            Self::OtherFingerprint => {
+                "make sure that each retry is changed in the same way as its first request"
+            }
         };
 
-        format!("{step}, and test that with `idempotency verify`; {ACCEPT}")
+        format!("{step}, and test that with `idempotency verify`. {ACCEPT}")
     }
 }

@@ -22,7 +22,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         report.warn(
             Code::RouteRetries,
             (&prefix.path, prefix.node.span()),
-            "with a header_prefix, the filter doesn't remove the headers by which an internal caller asks for retries",
+            "the bootstrap has a header_prefix, so the filter doesn't remove the headers with \
+             which an internal caller can ask Envoy for retries",
             "remove header_prefix, or the listener's internal_address_config",
         );
     }
@@ -65,7 +66,8 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
                     "name the cluster in the route, or list the header in internal_only_headers";
                 if is_listed {
                     report.warn_in_doubt(
-                        "internal_only_headers doesn't remove it behind a balancer whose address is in internal_address_config",
+                        "internal_only_headers doesn't remove it from requests that come through a \
+                         load balancer whose address is in internal_address_config",
                         Code::ClusterHeader,
                         (&table.path, span),
                         message,

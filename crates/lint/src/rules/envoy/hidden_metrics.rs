@@ -70,7 +70,10 @@ pub fn check_setting(
     report.warn(
         Code::HiddenMetrics,
         at,
-        format!("{setting} hides the metric {first}{others}: alerts that need a hidden metric never fire"),
+        format!(
+            "{setting} hides the metric {first}{others}, and alerts that need a hidden metric \
+             never fire"
+        ),
         format!("keep {UPTIME}, and the names that begin with {prefixes}"),
     );
 }

@@ -56,9 +56,11 @@ fn check_path_normalization(
     site: Option<FilterPosition<'_>>,
     report: &mut Report,
 ) {
-    const NORMALIZE: &str = "normalize all paths, so that /a//b/../c reaches your service as /a/c, and /a%2Fb gets a 307 to \
-        /a/b. If your API needs // or %2F, leave out that line, and add the comment `# validate --allow \
-        path-normalization`. Set this in the connection manager, beside http_filters";
+    const NORMALIZE: &str = "let Envoy normalize paths. This changes all paths, so that /a//b/../c \
+        reaches your service as /a/c, and /a%2Fb gets a 307 redirect to /a/b. If your API needs // \
+        (merge_slashes) or %2F (path_with_escaped_slashes_action), leave out that line, and add \
+        the comment `# validate --allow path-normalization`. Set this in the HTTP connection \
+        manager, beside http_filters";
 
     let settings = [
         (manager.normalizes_path(), "true"),
@@ -83,12 +85,15 @@ fn check_path_normalization(
 
     if site.is_some_and(are_detours_harmless) {
         let message = format!(
-            "{unset}: one path has several spellings, but the rules cover them all, and the routes treat them alike"
+            "{unset}, so a client can write the same path in several spellings, such as /payments \
+             and /static/../payments. Your rules cover all spellings, and your routes treat them \
+             alike"
         );
         report.note(Code::PathNormalization, at, message, advice);
     } else {
         let message = format!(
-            "{unset}: one path has several spellings, and a request can reach another route than the one meant"
+            "{unset}, so a client can write the same path in several spellings, such as /payments \
+             and /static/../payments. A request can then reach a different route than you intended"
         );
         report.warn(Code::PathNormalization, at, message, advice);
     }
@@ -113,8 +118,10 @@ fn check_upgrades(
             report.warn(
                 Code::UpgradeFilters,
                 (manager.path(), filters.span),
-                "the filters of this upgrade lack this filter: a POST with an Upgrade header reaches the service without a claim",
-                "remove filters, or add this filter to them",
+                "this entry of upgrade_configs has its own list of filters, without the \
+                 idempotency filter. A POST with an Upgrade header therefore reaches your service \
+                 unprotected",
+                "remove filters from the entry, or add the idempotency filter to that list",
             );
         }
     }

@@ -29,16 +29,20 @@ pub fn check(cluster: Cluster<'_>, report: &mut Report) {
     } else {
         format!("in the cluster, under {}", parents.join(" > "))
     };
-    let advice =
-        format!("set this {place}, with a time below the service's own (docs/reference/limits.md)");
+    let advice = format!(
+        "make Envoy close idle connections first \
+         (docs/reference/limits.md#connections-to-the-service). To do so, set this {place}, with a \
+         time that is shorter than your service's own idle timeout"
+    );
 
     let mut finding = Finding::new(
         Severity::Warning,
         Code::IdleConnections,
         (cluster.path(), cluster.connection_options_span()),
         format!(
-            "Envoy keeps idle connections to {name} {duration}: if the service closes one as a request arrives, it is \
-             unknown whether the request ran"
+            "Envoy keeps idle connections to {name} {duration}: your service may close a \
+             connection just as Envoy sends a request on it. The filter then can't know whether \
+             that request ran, so by default its retry gets 424"
         ),
         with_lines(&advice, &lines),
     );

@@ -56,7 +56,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         report.warn(
             Code::FilterOrder,
             (manager.path(), entry.span()),
-            format!("{kind} is in front of the filter: it also counts replays, which don't reach the service"),
+            format!(
+                "{kind} is in front of the filter, so the rate limit also counts retries that get \
+                 a stored response and never reach your service"
+            ),
             rate_limit_advice(manifest, manager, *entry, config),
         );
     }
@@ -75,21 +78,26 @@ fn rate_limit_advice(
 
     if config.longest_execute_timeout().is_none() {
         return format!(
-            "move it right before the router. A limit per caller may stay in front: then {ACCEPT}"
+            "move it right before the router. A limit per caller may stay in front of the filter. \
+             In that case, {ACCEPT}"
         );
     }
 
     if !Hop::can_take_limit(manifest, manager, limit, config) {
         return format!(
-            "it can't count detached requests behind the filter, so leave room for retries in the limit, and {ACCEPT}"
+            "behind the filter, this rate limit couldn't count detached requests (those that the \
+             filter sends to your service itself). So leave it where it is, allow for retries when \
+             you choose the limit, and {ACCEPT}"
         );
     }
 
     format!(
-        "place it right before the router, and give --into the flag --vouch-for '{}' (for `protect`: envoy.vouch_for), \
-         which puts the filter in front of it. \
-         Detached requests then pass a copy, so a local limit can let twice as many through (docs/reference/envoy.md#limit-new-keys). A limit \
-         per caller may stay in front: then {ACCEPT}",
+        "place it right before the router, and give --into the flag --vouch-for '{}' (for \
+         `protect`, add that name to envoy.vouch_for). The idempotency filter is then inserted in \
+         front of the rate limit. Requests that the filter sends to your service itself (detached \
+         requests) pass a copy of the rate limit, so a local rate limit can let twice as many \
+         requests through (docs/reference/envoy.md#limit-new-keys). A limit per caller may stay in \
+         front of the filter. In that case, {ACCEPT}",
         limit.name().unwrap_or(limit.kind())
     )
 }
@@ -105,7 +113,8 @@ fn check_later_filters(
             Code::FilterOrder,
             (manager.path(), span),
             format!(
-                "{kind} is behind the filter: a client whose access was revoked still gets replays"
+                "{kind} is behind the filter, so a client whose access was revoked still gets \
+                 replays of stored responses"
             ),
             "put authentication and authorization before the idempotency filter",
         );
@@ -116,7 +125,9 @@ fn check_later_filters(
             Code::FilterOrder,
             (manager.path(), span),
             format!(
-                "{kind} is behind the filter: every client gets a replay in the encoding of the first one"
+                "{kind} is behind the filter, so the stored response is already compressed. Every \
+                 retry gets the encoding of the first request, even if its client doesn't accept \
+                 that encoding"
             ),
             "put the compressor before the idempotency filter",
         );
@@ -126,7 +137,10 @@ fn check_later_filters(
         report.warn(
             Code::FilterOrder,
             (manager.path(), span),
-            format!("{kind} is behind the filter: refusals and replays have no CORS headers, and a browser can't read them"),
+            format!(
+                "{kind} is behind the filter, so the filter's error responses and replays have no \
+                 CORS headers, and a browser can't read them"
+            ),
             "put CORS before the idempotency filter",
         );
     }
@@ -199,10 +213,12 @@ fn check_jwt_claims(
         .iter()
         .any(|entry| entry.kind() == "JwtAuthentication")
     {
-        report.add_if_covered(&overlap,
+        report.add_if_covered(
+            &overlap,
             Code::ScopeJwt,
             at,
-            "a scope needs a verified claim, but no jwt_authn filter is in front of this one: every covered request is refused with 400",
+            "a scope uses a claim of a verified token, but no jwt_authn filter is in front of the \
+             idempotency filter. Every covered request is therefore refused with 400",
             "put envoy.filters.http.jwt_authn before the idempotency filter",
         );
         return;
@@ -213,10 +229,14 @@ fn check_jwt_claims(
         .flat_map(|entry| entry.jwt_payload_keys())
         .collect();
     for key in wanted.difference(&provided) {
-        report.add_if_covered(&overlap,
+        report.add_if_covered(
+            &overlap,
             Code::ScopeJwt,
             at,
-            format!("no provider of jwt_authn has payload_in_metadata: {key}, which the scope's metadata_key names"),
+            format!(
+                "no provider of jwt_authn has payload_in_metadata: {key}, so the filter can't find \
+                 the token's claims under the scope's metadata_key"
+            ),
             format!("set payload_in_metadata: {key}"),
         );
     }

@@ -21,8 +21,8 @@ const ONLY_SAFE: &str = "allow only retry_on: connect-failure,refused-stream,res
                          trust_route_retries: true";
 const ONLY_SAFE_IN_LATER_PROXY: &str =
     "allow only retry_on: refused-stream in a proxy between the filter and the service";
-const HEDGED: &str =
-    "hedging sends a second request while the first still runs: both execute under one claim";
+const HEDGED: &str = "hedging sends a second request while the first is still running. The filter \
+    sees only one request, but your service runs both";
 const NO_HEADER: &str = "take this header out of covered routes";
 
 /// Checks the settings by which the router of one connection manager may send a request twice.
@@ -314,14 +314,22 @@ impl<'a> RetryCheck<'a> {
                 "set trust_route_retries: true, and keep retry_on as it is".to_owned()
             }
             Some(gap) => format!(
-                "let the retry guard cover them. It doesn't, because {}",
+                "let the retry guard (the filters that stop Envoy from sending a request twice) \
+                 cover these retries. It doesn't cover them now, because {}",
                 gap.reason()
             ),
         };
         report.warn(
             Code::TrustRouteRetries,
-            (&self.filter.path, self.filter.plugin.setting_span(index, "trust_route_retries")),
-            "these retries are safe, but a rule does not trust them: a failure after more than one attempt is retained although nothing ran",
+            (
+                &self.filter.path,
+                self.filter
+                    .plugin
+                    .setting_span(index, "trust_route_retries"),
+            ),
+            "the retries of a route are safe, but a rule doesn't have trust_route_retries. If a \
+             request fails after more than one attempt, its key is therefore blocked, although \
+             nothing ran",
             advice,
         );
     }
@@ -330,7 +338,7 @@ impl<'a> RetryCheck<'a> {
 impl Unguarded<'_> {
     fn report_resending(&self, setting: &str, span: Span, advice: &str, report: &mut Report) {
         let mut message =
-            format!("{setting} may send a request again that the service has executed");
+            format!("{setting} may send a request again that your service has already run");
         if let Some(gap) = self.gap {
             message = format!(
                 "{message}. The retry guard doesn't cover it, because {}",
@@ -367,7 +375,8 @@ fn need_of_switched_filter(
 fn report_need(need: &GuardNeed, path: &str, report: &mut Report) {
     let at = (path, need.span);
     let message = format!(
-        "the router has no retry guard, but {}: a request may run twice",
+        "the router has no retry guard (the filters that stop Envoy from sending a request twice), \
+         but {}. A request may therefore run twice",
         need.reason
     );
 
@@ -379,8 +388,9 @@ fn report_need(need: &GuardNeed, path: &str, report: &mut Report) {
 }
 
 fn warn_of_mirror(path: &str, span: Span, report: &mut Report) {
-    let advice = "take the mirror out of covered routes and their clusters. If it has no side effects, accept it with the \
-                  comment `# validate --allow mirroring`";
+    let advice = "take the mirror out of the routes that your rules cover, and out of their \
+        clusters. If the mirror has no side effects, accept this with the comment `# validate \
+        --allow mirroring`";
     report.warn(Code::Mirroring, (path, span), MIRRORED, advice);
 }
 
@@ -388,14 +398,18 @@ fn warn_of_per_try_timeout(setting: &str, at: (&str, Span), report: &mut Report)
     report.warn(
         Code::RouteRetries,
         at,
-        format!("{setting} gives up a try that may be executing; with retries of resets or hedging it is run again"),
+        format!(
+            "{setting} gives up on an attempt that your service may still be running. If the route \
+             retries after a reset, or uses hedging, the request is then run again"
+        ),
         format!("take {setting} out of covered routes"),
     );
 }
 
 /// Reports a route on which the retry guard would stop the safe retry of a refused HTTP/2 stream.
 fn check_refused_streams(retries: &RouteRetries<'_>, at: (&str, Span), report: &mut Report) {
-    const MESSAGE: &str = "the retry guard stops the retry of a refused HTTP/2 stream: its key is blocked although nothing ran";
+    const MESSAGE: &str = "when your service refuses an HTTP/2 stream, the retry guard stops Envoy \
+        from retrying the request. The request's key is then blocked, although nothing ran";
     const MARK: &str = "give the route metadata: { filter_metadata: { idempotency_retry_guard: { only_safe_resets: true } } }";
 
     match retries.refused_streams() {
@@ -409,7 +423,8 @@ fn check_refused_streams(retries: &RouteRetries<'_>, at: (&str, Span), report: &
                 SAFE_RETRIES.join(",")
             );
             let message = format!(
-                "{MESSAGE}, unless its request takes a copy of this route with other retries"
+                "{MESSAGE}. This doesn't apply to a request that takes a copy of this route with \
+                 other retry settings"
             );
             report.note(Code::RefusedStreams, at, message, advice);
         }

@@ -175,7 +175,7 @@ impl SimulatedService {
 
     /// Lets a TTL pass without new payments. The clients retry a minute before its end, and then stop.
     #[track_caller]
-    fn pause(&mut self) -> &mut Self {
+    fn take_downtime(&mut self) -> &mut Self {
         self.memory.pass(TTL.saturating_sub(MINUTE));
         self.retry();
 
@@ -187,7 +187,7 @@ impl SimulatedService {
     /// Lets the TTL pass, with a payment at its end.
     #[track_caller]
     fn wait_a_ttl(&mut self) -> &mut Self {
-        self.pause().pay_and_retry()
+        self.take_downtime().pay_and_retry()
     }
 
     #[track_caller]
@@ -231,12 +231,13 @@ fn the_advice_does_not_list_a_key_source_beside_those_that_it_overrides() {
     let old = key_from(json!([id]));
     for (source, client) in rows {
         for new in [key_from(json!([source])), key_from(json!([source, id]))] {
-            assert_advised(&old, &new, client, RAN, "Listing both doesn't help");
-            assert_advised(&new, &old, client, RAN, "Listing both doesn't help");
+            let advice = "Listing both sources in key.from doesn't help";
+            assert_advised(&old, &new, client, RAN, advice);
+            assert_advised(&new, &old, client, RAN, advice);
             assert!(changes(&old, &new)[0].is_certain);
 
             SimulatedService::open(&old, client)
-                .pause()
+                .take_downtime()
                 .change_with_allow(&new);
         }
     }
@@ -358,7 +359,7 @@ fn requests_keep_an_enforced_rule_with_the_same_settings() {
 }
 
 #[test]
-fn no_record_outlives_the_advised_pause() {
+fn no_record_outlives_the_advised_downtime() {
     let old = with(json!({}));
     let mut larger = old.clone();
     larger["store"]["shared_data"]["max_records"] = json!(65_536);
@@ -377,13 +378,13 @@ fn no_record_outlives_the_advised_pause() {
         assert!(advice.contains("stopped retrying, at most 24h"), "{advice}");
     }
 
-    assert_the_pause_outlasts_the_records(&old);
+    assert_records_expire_during_downtime(&old);
 }
 
-fn assert_the_pause_outlasts_the_records(old: &Value) {
-    // After the pause, even the old configuration runs the first key again.
+fn assert_records_expire_during_downtime(old: &Value) {
+    // After the downtime, even the old configuration runs the first key again.
     let mut service = SimulatedService::open(old, with_header);
-    service.pause().memory.pass(MINUTE);
+    service.take_downtime().memory.pass(MINUTE);
     assert_eq!(send(&service.memory, old, &with_header("key-1")), RAN);
 
     // The memory of a second process stands for a new, empty store.
@@ -399,7 +400,7 @@ fn a_fingerprint_changes_by_way_of_previous() {
     assert_advised(&old, &new, event_with_header, "422", "fingerprint.previous");
 
     let both = with_fingerprint(json!({ "body": value, "previous": [{}] }));
-    assert!(changes(&both, &new)[0].advice.starts_with("keep it"));
+    assert!(changes(&both, &new)[0].advice.starts_with("keep the entry"));
 
     // The new fingerprint is first only accepted, then written, and after a TTL the only one.
     SimulatedService::open(&old, event_with_header)
@@ -634,7 +635,11 @@ fn an_old_key_stays_refused_with_uuid7_and_not_before() {
     let untimed = timed("1h", json!({ "format": "uuid" }));
     for (before, after, advice) in [
         (&old, &new, "set key.not_before"),
-        (&advised, &new, "keep it in rule pay until it is 3h old"),
+        (
+            &advised,
+            &new,
+            "keep key.not_before in rule pay until that time is 3h in the past",
+        ),
         (&old, &untimed, "keep key.format: uuid7"),
     ] {
         assert!(changes(before, after)[0].advice.starts_with(advice));

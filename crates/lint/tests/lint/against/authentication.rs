@@ -192,7 +192,7 @@ fn a_further_listener_is_quiet_if_it_finds_the_records() {
         let listeners = new["static_resources"]["listeners"].as_array_mut();
         listeners.unwrap().push(listener);
 
-        assert_found(old.clone(), new, expected, "has no partner");
+        assert_found(old.clone(), new, expected, "has no counterpart");
     }
 }
 

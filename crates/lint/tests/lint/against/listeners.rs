@@ -137,7 +137,8 @@ fn a_changed_filter_is_named_once_unless_it_is_known_not_to_matter() {
     let cors = filter("cors", "Cors", json!({}));
     let rbac = filter("rbac", "RBAC", json!({}));
 
-    let other_scope = "may give a request another scope: then retries of earlier ones run again";
+    let other_scope =
+        "may give a request another scope. If it does, retries of earlier requests run again";
 
     // Each row has the old filters, the new ones, the finding, and words of its message.
     #[rustfmt::skip]

@@ -154,9 +154,9 @@ fn a_rule_that_is_switched_on_takes_other_spellings_from_the_rules_below() {
     let report = compare_each(&[(rules("off"), rules("enforce"))]).remove(0);
     assert_eq!(summary(&report), "error changed-namespace");
     assert!(
-        report
-            .to_string()
-            .contains("from rule a, so retries of earlier ones would run again (such as POST /A)")
+        report.to_string().contains(
+            "from rule a, so retries of earlier requests would run again (such as POST /A)"
+        )
     );
 }
 

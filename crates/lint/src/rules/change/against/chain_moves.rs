@@ -13,8 +13,8 @@ use crate::report::{Report, Severity};
 
 /// How many pairs of chains are compared. Their number grows with the square of the chains.
 const MAX_TRIALS: usize = 200;
-const ADVICE: &str = "keep each client on its chain by filter_chain_match, or give both chains the same filters. If no client \
-                      moves, pass the code to --allow once";
+const ADVICE: &str = "use filter_chain_match to keep each client on its old filter chain, or give \
+    both chains the same filters. If no client moves, pass this finding's code to --allow once";
 
 /// The group and the path of a listener.
 type ListenerId<'a> = (usize, &'a str);
@@ -105,7 +105,8 @@ pub(super) fn report(
                 if let Some((code, harm)) = harm(instance, partner, &mut trials_left) {
                     let at = (to.listener.path.as_str(), to.listener.node.span());
                     let message = format!(
-                        "clients may move from the listener's old filter chain {} to its new chain {chain}. For those, {harm}",
+                        "clients may move from the listener's old filter chain {} to its new chain \
+                         {chain}. For those clients, {harm}",
                         from.index
                     );
                     report.warn(code, at, message, ADVICE);
@@ -126,7 +127,7 @@ fn harm(
     trials_left: &mut usize,
 ) -> Option<(Code, String)> {
     let Some(new) = new else {
-        let harm = "no filter runs, so retries of earlier requests run again";
+        let harm = "the idempotency filter doesn't run, so retries of earlier requests run again";
         return Some((Code::ChangedCoverage, harm.to_owned()));
     };
     let Some(left) = trials_left.checked_sub(1) else {

@@ -157,8 +157,12 @@ fn warn_of_unpaired_new(
         report.warn(
             Code::NotCompared,
             (&instance.filter.path, instance.filter.plugin.span_at("")),
-            format!("{} has no partner in the old files", instance.title()),
-            "if it replaces a filter, give it that filter's name, or compare the two alone",
+            format!(
+                "{} has no counterpart in the old files, so it is not checked for unsafe changes",
+                instance.title()
+            ),
+            "if this filter replaces an old filter, give it the old filter's name, or compare only \
+             those two with `validate --against`",
         );
     }
 }
@@ -195,10 +199,12 @@ fn warn_of_unpaired_old(
             Code::NotCompared,
             ("", Span::NONE),
             format!(
-                "{} has no partner: if it is removed, retries of its requests run again",
+                "{} has no counterpart in the new files. If you have removed that filter, retries \
+                 of its requests run again",
                 instance.title()
             ),
-            "add the file that has it now, or compare it alone with the filter that replaces it",
+            "if the filter has moved to another file, check that file too. If another filter \
+             replaces it, compare only those two with `validate --against`",
         );
     }
 }
@@ -406,7 +412,7 @@ fn report_changes(
             Code::NotCompared,
             (path, plugin.span_at("")),
             format!("{} is invalid, so nothing is compared with it", old.title()),
-            "give --against the configuration that is running",
+            "pass the configuration that is running now to --against",
         );
         return;
     };

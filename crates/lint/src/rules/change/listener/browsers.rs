@@ -42,7 +42,8 @@ pub fn compare(
                 format!(
                     "CORS no longer allows the header {header}, so every request and every retry from a browser that sends it fails"
                 ),
-                format!("add {header} to allow_headers in your own file, for as long as pages send it"),
+                format!("add {header} to allow_headers in your own file, and keep it there for as \
+                    long as your web pages send that header"),
             );
         }
     }

@@ -15,7 +15,10 @@ use super::steps;
 use super::{issuers, sources};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
-use crate::rules::change::{ALLOW_ONCE, describe_life, pause_advice, record_life};
+use crate::rules::change::{describe_life, downtime_advice, record_life};
+
+const ALLOW_ONCE: &str = ". To accept this change, pass this finding's code to --allow once. \
+    Don't accept it with a comment, because the comment would hide the next change too";
 
 /// A switch of the connection manager that is known to rewrite some URLs.
 struct Rewrite {
@@ -172,13 +175,13 @@ impl Rewrite {
             Code::ChangedScope,
             (site.manager.path(), site.manager.node().span_at(&[setting])),
             format!(
-                "the change of {setting} gives another scope to requests of rule {} whose URL has {trigger}, so retries of \
-                 earlier ones would run again",
+                "the change of {setting} gives another scope to requests of rule {} whose URL has \
+                 {trigger}, so retries of earlier requests would run again",
                 rule.name
             ),
             format!(
-                "pass this code to --allow if no client uses such a URL. Otherwise, {}",
-                pause_advice(&describe_life(rule))
+                "if no client uses such a URL, pass --allow changed-scope. Otherwise, {}",
+                downtime_advice(&describe_life(rule))
             ),
         );
     }
@@ -215,29 +218,33 @@ fn warning(site: FilterPosition<'_>, dependency: Dependency, names: &str) -> Fin
     let input = dependency.input.name();
     let result = match dependency.input {
         Input::Scope | Input::Key => "run again",
-        Input::Rule => "may find no record",
+        Input::Rule => "may not find their record",
         Input::Fingerprint => "get 422",
     };
 
     let message = if dependency.is_shown {
         format!(
-            "the change of {names} may give a request another {input}: then retries of earlier ones {result}"
+            "the change of {names} may give a request another {input}. If it does, retries of \
+             earlier requests {result}"
         )
     } else {
         format!(
-            "the files don't show whether a request keeps its {input} after the change of {names}, and so whether retries of \
-             earlier ones get their response"
+            "the files don't show whether a request keeps its {input} after the change of {names}, \
+             so it is unknown whether retries of earlier requests still get their stored response"
         )
     };
 
-    Finding::new(
+    let advice = "make sure that your clients' requests get the same rule, scope, key and \
+        fingerprint as before. Otherwise, take planned downtime \
+        (docs/operate/upgrade.md#planned-downtime) for this change";
+
+    let mut finding = Finding::new(
         Severity::Warning,
         dependency.input.code(),
         (site.manager.path(), site.manager.span()),
         message,
-        format!(
-            "make sure that your clients' requests keep their rule, scope, key and fingerprint, or first let them stop \
-             retrying{ALLOW_ONCE}"
-        ),
-    )
+        advice.to_owned(),
+    );
+    finding.validate_advice = ALLOW_ONCE;
+    finding
 }

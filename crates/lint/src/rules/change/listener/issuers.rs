@@ -10,7 +10,7 @@ use super::sources::scope_has_header_from_claim;
 use super::tokens::Reader;
 use crate::codes::Code;
 use crate::report::{Finding, Severity};
-use crate::rules::change::{describe_life, pause_advice};
+use crate::rules::change::{describe_life, downtime_advice};
 
 const ISSUER_CLAIM: &str = "iss";
 
@@ -83,13 +83,14 @@ fn finding(front: &Front<'_>, rule: &Rule) -> Finding {
         Code::ChangedScope,
         (manager.path(), manager.span()),
         format!(
-            "jwt_authn accepts another issuer, and the scope of rule {} includes the claim iss: a caller with a new token would \
-             get another scope, so retries of earlier requests would run again",
+            "jwt_authn accepts another issuer, and the scope of rule {} includes the claim iss. A \
+             caller with a token from the new issuer would get another scope, so retries of \
+             earlier requests would run again",
             rule.name
         ),
         format!(
-            "keep the issuer. Otherwise, {}",
-            pause_advice(&describe_life(rule))
+            "keep the old issuer. If you need the new issuer, {}",
+            downtime_advice(&describe_life(rule))
         ),
     );
     finding.rule = Some(rule.name.clone());

@@ -80,8 +80,9 @@ pub fn report_removal(
                 "{} no longer has the filter, so retries of earlier requests run again",
                 listener.title()
             ),
-            "keep the filter there, also in --listener or envoy.listeners. If the requests need no protection any more, first let their clients \
-             stop retrying",
+            "keep the filter there, and keep the listener in envoy.listeners or --listener if you \
+             use that setting. If its requests no longer need protection, take planned downtime \
+             (docs/operate/upgrade.md#planned-downtime) before you remove the filter",
         );
     }
 
@@ -120,7 +121,8 @@ fn report_route(route: &CoveredRoute<'_>, report: &mut Report) {
 
     if route.treatment == Treatment::Unfiltered {
         let message = format!(
-            "a route now switches the filter off for requests of rule {name}, so retries of earlier ones run again"
+            "a route now switches the filter off for requests of rule {name}, so retries of \
+             earlier requests run again"
         );
         let advice = "remove the filter from the route's typed_per_filter_config";
         report.warn(Code::ChangedRoute, at, message, advice);
@@ -129,7 +131,8 @@ fn report_route(route: &CoveredRoute<'_>, report: &mut Report) {
             "a route now runs requests of rule {name} inline, so {}",
             price_of_inline(route.rule)
         );
-        let advice = "follow the warning of `protect` or `envoy-snippet --into` that says why it runs inline";
+        let advice = "`protect` and `envoy-snippet --into` print a warning that says why the route \
+            runs inline. Follow the advice of that warning";
         report.warn(Code::ChangedRoute, at, message, advice);
     }
 }

@@ -21,7 +21,7 @@ use super::settings::{items, may_be_on, text};
 use super::steps::{early_mutations, listed_mutations};
 use super::tokens::{Caller, Reader};
 use crate::report::{Finding, Report, Severity};
-use crate::rules::change::{describe_life, pause_advice, record_life};
+use crate::rules::change::{describe_life, downtime_advice, record_life};
 
 /// How many headers the trace of one header may read. Formats can double that with each mutation.
 const MAX_READS: usize = 100;
@@ -402,12 +402,14 @@ fn finding(front: &Front<'_>, input: Input, rule: &Rule, change: &str) -> Findin
         input.code(),
         (manager.path(), manager.span()),
         format!(
-            "{change}: requests of rule {} would get another {what}, so retries of earlier ones would run again",
+            "{change}. As a result, requests of rule {} would get another {what}, so retries of \
+             earlier requests would run again",
             rule.name
         ),
         format!(
-            "keep the header as it was, and give the new value to another one. Otherwise, {}",
-            pause_advice(&describe_life(rule))
+            "keep this header as it was, and put the new value into a different header. If this \
+             header has to change, {}",
+            downtime_advice(&describe_life(rule))
         ),
     );
     finding.rule = Some(rule.name.clone());
