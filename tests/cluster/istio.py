@@ -5,7 +5,7 @@ import re
 import uuid
 
 from cases import RELEASED, STORE, WITH_GRPC
-from namespace import NOT_PORTABLE, QUICK
+from namespace import CHART_PAGE, NOT_PORTABLE, QUICK
 from shell import block, expect, until
 from stale import Stale
 
@@ -216,14 +216,14 @@ class Sidecar(Istio):
         self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
 
         # The callers' sidecars retry too, so each try that misses the filter would be a payment.
-        self.run(self.guide("retry"))
+        self.run(self.guide("retry", CHART_PAGE))
         self.check_losses()
-        self.run(self.guide("no-retry"))
+        self.run(self.guide("no-retry", CHART_PAGE))
         self.run("kubectl delete -f -", INBOUND_RETRIES)
         self.await_sidecars()
 
     def check_retries(self):
-        self.run(self.guide("retry"))
+        self.run(self.guide("retry", CHART_PAGE))
         until("the mesh retries", lambda: self.send("/payments?status=500")["status"] == 424)
         slow = self.send("/payments?delay=12")
         expect((slow["status"], slow["runs"]) == (201, 1), f"a payment that outlasts a try: {slow}")
@@ -236,11 +236,11 @@ class Sidecar(Istio):
             pass
         with self.load("a route that retries in a rollout gets one execution", [{"delay": 1.5}]):
             self.restart(self.proxies)
-        self.run(self.guide("no-retry"))
+        self.run(self.guide("no-retry", CHART_PAGE))
         until("the mesh no longer retries", lambda: self.send("/payments?status=500")["status"] == 500)
 
     def check_admission(self):
-        policy = self.guide("admission").replace("name: default", f"name: {self.namespace}").replace("idempotency-module", self.namespace)
+        policy = self.guide("admission", CHART_PAGE).replace("name: default", f"name: {self.namespace}").replace("idempotency-module", self.namespace)
         probe = f"kubectl run probe --dry-run=server --labels app=payments --image {self.settings.variables['NODE_IMAGE']}"
         refusal = "must mount the idempotency module"
         self.run(policy)
@@ -335,7 +335,7 @@ class Gateway(Istio):
 
     def check_trace_and_log(self):
         self.shell.apply(TELEMETRY)
-        self.shell.write("observing.yaml", self.guide("observing"))
+        self.shell.write("observing.yaml", self.guide("observing", CHART_PAGE))
         self.run(self.upgrade("-f observing.yaml"))
 
         def trace_of(answer):

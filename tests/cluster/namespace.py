@@ -9,6 +9,7 @@ import uuid
 
 from shell import ROOT, Shell, block, expect, until
 
+CHART_PAGE = "reference/chart.md"
 QUICK = [{"delay": 0.3}]
 # The last kind outlasts the others, so that a stopping pod has an execution and no client.
 MIXED = [*QUICK * 3, {"delay": 8}, {"delay": 20, "leaves": True}]

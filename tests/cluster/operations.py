@@ -3,7 +3,7 @@
 import json
 
 from cases import STORE, WITH_SLOW
-from namespace import QUICK
+from namespace import CHART_PAGE, QUICK
 from recoveries import SYSTEM, Recoveries
 from shell import expect, until
 
@@ -34,7 +34,7 @@ class Operations(Recoveries):
         before = secret()
         with self.load("a new token for the store", WITH_SLOW, may_refuse=False):
             # The guide allows a second run of its first block.
-            self.run(self.guide("new-token") * 2 + self.guide("restart") + self.guide("old-token"))
+            self.run(self.guide("new-token", CHART_PAGE) * 2 + self.guide("restart") + self.guide("old-token", CHART_PAGE))
             self.settle(STORE)
         expect(before["token"] not in secret().values(), "the store still has the old token")
 

@@ -6,6 +6,7 @@ import uuid
 
 from cases import Cases
 from losses import AT_MOST_ONCE, KEPT_CONNECTIONS
+from namespace import CHART_PAGE
 from shell import expect, until
 
 SYSTEM = "envoy-gateway-system"
@@ -23,7 +24,7 @@ class Recoveries(Cases):
             repository = self.upgrade_without_image()
             registry = f"docker://{self.settings.registry}"
             self.run(f"skopeo copy --preserve-digests {registry}/envoy-idempotency:other {registry}/{repository}:other")
-            self.run(self.guide("heal"))
+            self.run(self.guide("heal", CHART_PAGE))
         self.run(self.upgrade())
 
         with self.outage("the controller restarts without the registry, and then as the guide says"):
@@ -34,7 +35,7 @@ class Recoveries(Cases):
                 key = uuid.uuid4().hex
                 refused = self.send(key=key)
                 expect((refused["status"], refused["runs"]) == (503, 0), f"without the registry: {refused}")
-            self.run(self.guide("heal"))
+            self.run(self.guide("heal", CHART_PAGE))
 
         self.await_filter()
         retried = self.send(key=key)

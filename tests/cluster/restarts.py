@@ -4,12 +4,11 @@ import json
 import uuid
 
 from idle_connections import IdleConnections
-from namespace import NEVER_RAN, PAID, QUICK
+from namespace import CHART_PAGE, NEVER_RAN, PAID, QUICK
 from shell import ROOT, expect, until
 
 SERVICE = "deployment/payments"
 SETTLE = "deployment/idempotency-settle"
-CHART_PAGE = "reference/chart.md"
 ROLLOUTS = 3
 # Enough for a payment to meet a pod in the moment before the proxies know that it is leaving.
 ROLLOUT_RATE = 20
@@ -36,7 +35,7 @@ class Restarts(IdleConnections):
 
         # Whether a payment meets the moment is chance, so this only shows what the guide's step is for.
         self.roll_out_service("without the guide's patch", 1, also=[NEVER_RAN])
-        self.run(self.service_step("service", CHART_PAGE))
+        self.run(self.service_step("service", "operate/restart.md"))
         self.settle(SERVICE)
 
         if with_sidecar:
