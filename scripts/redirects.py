@@ -1,4 +1,7 @@
-"""Makes a stub for each former page in redirects.txt: in Markdown for the archive, and in HTML for the book."""
+"""Makes a stub for each former page in redirects.txt: in Markdown for the archive, and in HTML for the book.
+
+A heading that has left a page which still exists gets a redirect in the book only.
+"""
 
 import posixpath
 import re
@@ -30,7 +33,7 @@ if (links.length === 1) location.replace(links[0].href);
 
 def markdown_stubs() -> Iterator[tuple[str, str]]:
     """The path below docs/ and the text of each stub."""
-    for page, sections in read_table().items():
+    for page, sections in former_pages().items():
         parts = []
         for anchor, places in sorted(sections.items()):
             heading = f"## {anchor}" if anchor else "# Moved"
@@ -41,13 +44,25 @@ def markdown_stubs() -> Iterator[tuple[str, str]]:
 
 def html_stubs() -> Iterator[tuple[str, str]]:
     """The path in the book and the text of each stub."""
-    for page, sections in read_table().items():
+    for page, sections in former_pages().items():
         parts = []
         for anchor, places in sorted(sections.items()):
             opening = f'<section id="{anchor}"><h2>{anchor}</h2>' if anchor else "<section><h1>Moved</h1>"
             links = [f'<a href="{link_to(place, page)}">{place}</a>' for place in map(in_book, places)]
             parts.append(f"{opening}<p>See {' or '.join(links)}.</p></section>")
         yield in_book(page), HTML_STUB.format(sections="\n".join(parts))
+
+
+def former_pages() -> dict[str, Sections]:
+    return {page: sections for page, sections in read_table().items() if not (DOCS / page).exists()}
+
+
+def moved_headings() -> Iterator[tuple[str, str]]:
+    """The old and the new place in the book of each heading that has left a page which still exists."""
+    for page, sections in read_table().items():
+        if (DOCS / page).exists():
+            for anchor, places in sections.items():
+                yield in_book(f"{page}#{anchor}"), in_book(places[0])
 
 
 def in_book(place: str) -> str:
@@ -59,7 +74,7 @@ def link_to(place: str, page: str) -> str:
 
 
 def read_table() -> dict[str, Sections]:
-    """The sections of each former page. A mistake in the table ends the program."""
+    """The sections of each page in the table. A mistake in the table ends the program."""
     pages: dict[str, Sections] = {}
     for number, line in enumerate(TABLE.read_text(encoding="utf-8").splitlines(), start=1):
         words = line.split()
@@ -72,9 +87,12 @@ def read_table() -> dict[str, Sections]:
 
         old, new = words
         page, _, anchor = old.partition("#")
-        if (DOCS / page).exists():
+        page_exists = (DOCS / page).exists()
+        if page_exists and not anchor:
             sys.exit(f"{here}: docs/{page} exists, and a stub would replace it")
-        if anchor and page not in pages:
+        if page_exists and anchor in pages.get(page, {}):
+            sys.exit(f"{here}: a heading of an existing page can have only one new place")
+        if not page_exists and anchor and page not in pages:
             sys.exit(f"{here}: a row for {page} itself must come first")
         if not (DOCS / new.partition("#")[0]).is_file():
             sys.exit(f"{here}: docs/{new} doesn't exist")

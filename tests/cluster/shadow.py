@@ -9,7 +9,7 @@ from shell import expect, until
 
 # The guides say that the retry of a payment from before the change runs once more.
 FROM_SHADOW_MODE = ("201 and another 201, ran 2",)
-PASSED = r"PASS: \d+ claimed, and no counter speaks against enforcing"
+PASSED = r"PASS: \d+ claimed, and nothing was seen that would make enforcing unsafe"
 VERDICT = r"(?m)^  ((?:PASS|NOT YET|NO EVIDENCE|UNREADABLE):.*)"
 # Only from this version of Helm can the chart delete the pods of its test.
 DELETES_AFTER_LOGS = (4, 0, 5)

@@ -34,6 +34,11 @@ fn each_former_page_and_heading_links_to_its_new_place() {
 
     for row in rows(REDIRECTS) {
         let (old, new) = row.split_once(' ').unwrap();
+        // Only the book redirects a heading of a page that still exists, and `make book` checks that.
+        let old_page = old.split('#').next().unwrap();
+        if project("docs").join(old_page).exists() {
+            continue;
+        }
         let (stub, anchor) = locate(&docs, old);
 
         let linked: Vec<_> = links_of_section(&stub, &anchor)

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use idempotency::config;
 use testkit::files::{files, read};
 
-/// In English and in German.
-const GUIDES: [&str; 2] = ["docs/guides/clients.md", "docs/de/clients.md"];
+const GUIDE: &str = "docs/guides/clients.md";
+const GERMAN_GUIDE: &str = "docs/de/clients.md";
+/// This page has the headers that need no action.
+const REFERENCE: &str = "docs/reference/clients.md";
 /// The filter sends this header to services, and not to clients.
 const TO_SERVICES: &str = "x-idempotency-attempt";
 
@@ -22,18 +24,20 @@ fn our_headers_in(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_guides_name_the_filters_headers_and_no_others() {
-    let required = headers_for_clients();
+fn the_guide_and_its_reference_name_the_filters_headers_and_no_others() {
+    let mut named = our_headers_in(&(read(GUIDE) + &read(REFERENCE)));
+    // A word that ends in a hyphen is a prefix, and no header.
+    named.retain(|word| !word.ends_with('-') && word != TO_SERVICES);
 
-    for guide in GUIDES {
-        // A word that ends in a hyphen is a prefix, and no header.
-        let told: BTreeSet<String> = our_headers_in(&read(guide))
-            .into_iter()
-            .filter(|word| !word.ends_with('-'))
-            .collect();
-        let named: Vec<&String> = told.iter().filter(|word| *word != TO_SERVICES).collect();
-        assert_eq!(named, required.iter().collect::<Vec<_>>(), "{guide}");
-    }
+    assert_eq!(named, headers_for_clients());
+}
+
+#[test]
+fn the_german_guide_names_the_same_headers() {
+    assert_eq!(
+        our_headers_in(&read(GERMAN_GUIDE)),
+        our_headers_in(&read(GUIDE))
+    );
 }
 
 #[test]

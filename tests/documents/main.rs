@@ -17,3 +17,4 @@ mod links;
 mod names;
 mod page;
 mod payment_rule;
+mod required_pages;

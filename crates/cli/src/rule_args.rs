@@ -98,7 +98,7 @@ impl RuleArgs {
         record_ttl: Duration,
     ) -> Starter<'a> {
         // A file with `run` or `envoy` has other defaults than flags alone:
-        // docs/deploy/choose.md#defaults-of-each-set-up.
+        // docs/reference/execution.md#defaults-of-each-set-up.
         let has_section = preamble.has_section();
         let default_on_abandoned = if has_section {
             OnAbandoned::Retain

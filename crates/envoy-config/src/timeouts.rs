@@ -9,7 +9,7 @@ pub const MAX_EXECUTE_TIMEOUT: Duration = Duration::from_hours(1);
 
 const MAX_WAIT_FOR_SERVICE: Duration = Duration::from_secs(20);
 /// What `init` writes above `wait_for_service`.
-pub const WAIT_FOR_SERVICE_COMMENT: &str = "A request waits while your service restarts. Remove this if a load balancer in front fails over on a quick 503.";
+pub const WAIT_FOR_SERVICE_COMMENT: &str = "How long a request waits while your service restarts. Remove this if a load balancer needs a quick 503 to fail over.";
 
 /// The two options, as they were given.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

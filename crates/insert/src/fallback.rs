@@ -15,15 +15,15 @@ use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_in_bootstrap;
 use crate::settings;
 
-const PRICE: &str = "If its client leaves, the request is cancelled, and a retry gets 424";
+const PRICE: &str = "If a client disconnects, Envoy cancels its request, and a retry gets 424";
 const PRICE_WITH_RELEASE: &str =
-    "If its client leaves, the request is cancelled, and a retry runs it again";
+    "If a client disconnects, Envoy cancels its request, and a retry runs it again";
 const LOST_WAIT: &str =
-    ". During a restart of the service it gets 503 at once, despite wait_for_service";
+    ". While the service restarts, these requests get 503 at once, despite wait_for_service";
 /// With this in front of its name, `--vouch-for` takes a rule whose requests may run again.
 const RULE_PREFIX: &str = "rule:";
 /// Follows the flag `--vouch-for` in a message.
-const AS_SETTING: &str = "(for `protect`: envoy.vouch_for)";
+const AS_SETTING: &str = "(`protect` uses the setting envoy.vouch_for instead)";
 const DETACHED_ONLY: [&str; 3] = ["execute_timeout", "respond_timeout", "wait_for_service"];
 
 /// Words one warning for the fallbacks that have the same causes. Refuses those under which a retry
@@ -164,8 +164,9 @@ pub fn warn_of_unused_vouches(inputs: Inputs<'_>, used: &[String]) -> Vec<Diagno
         .filter(|name| !used.contains(name) && !names_rule(name))
         .map(|name| {
             Diagnostic::general(format!(
-                "--vouch-for {name} has no effect: no enforced rule meets a setting of this name, or the setting is known to \
-                 fail for a detached request\n  -> leave the flag out {AS_SETTING}, unless a rule will need it once you enforce it"
+                "--vouch-for {name} has no effect: either no setting with this name affects an enforced rule, or the \
+                 setting is known to fail for a detached request\n  -> leave the flag out, unless a rule will need it \
+                 once you enforce that rule {AS_SETTING}"
             ))
         })
         .collect()
@@ -215,7 +216,7 @@ fn describe(group: &Group<'_>, price: &str, is_native: bool) -> Diagnostic {
             .map(CauseLocation::Line);
         sentences += &format!(", as do the routes at {}", join(others, ", "));
     } else if group.route_lines.is_empty() && group.size > 1 && !is_native {
-        sentences += ", as do those of each other filter chain with such a cause";
+        sentences += ", as do the routes of every other filter chain with the same cause";
     }
 
     let mut lines = vec![format!("{sentences}. {price}")];
@@ -263,7 +264,7 @@ fn vouching_remedy(names: &BTreeSet<&str>) -> Option<String> {
 fn refuse(mut description: Diagnostic, rules: &[&str]) -> Diagnostic {
     for rule in rules {
         description.message += &format!(
-            "\n  -> rule {rule} has on_unknown: release. If its service can take a request twice, add --vouch-for '{RULE_PREFIX}{rule}' {AS_SETTING}"
+            "\n  -> rule {rule} has on_unknown: release. If your service can safely run a request twice, add --vouch-for '{RULE_PREFIX}{rule}' {AS_SETTING}"
         );
     }
     description

@@ -352,7 +352,7 @@ impl Group {
     }
 
     /// Translates a path and a span of the manifest into a file, and the path inside that file.
-    pub fn origin<'p>(&self, path: &'p str, span: Span) -> FileLocation<'p> {
+    pub fn file_location<'p>(&self, path: &'p str, span: Span) -> FileLocation<'p> {
         let line = span.line;
 
         for referred in &self.referred {

@@ -9,7 +9,7 @@ use crate::gateway::{GrpcRoute, Route, RouteRule, RuleMatch, effective_hostnames
 use crate::istio::{VirtualMatch, VirtualRoute, VirtualService};
 use crate::kubernetes::{ById, Id, Index, Kind, Location, Resource, Service};
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
-use crate::reach::{TargetProxies, Usage};
+use crate::target_proxies::{TargetProxies, Usage};
 
 /// The path of a method. Without the package, it would be any path of two segments.
 pub const ANY_METHOD: &str = "/[A-Za-z0-9_]+(\\.[A-Za-z0-9_]+)+/[A-Za-z0-9_]+";

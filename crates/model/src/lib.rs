@@ -17,5 +17,5 @@ pub mod kubernetes;
 pub mod meaning;
 pub mod mesh_retries;
 pub mod paths;
-pub mod reach;
 pub mod rewrite;
+pub mod target_proxies;

@@ -64,8 +64,7 @@ impl StoreArgs {
             match store {
                 None => setting.value = json!(DEFAULT_FILE),
                 Some(url) if is_url(url) => {
-                    setting.about =
-                        "The records. A password is in the environment, or in store_password_file.";
+                    setting.about = "The store for the records. Put its password into PGPASSWORD or REDIS_PASSWORD, or set store_password_file.";
                 }
                 Some(_) => {}
             }

@@ -97,9 +97,9 @@ pub fn refusal(
 pub fn advice_to_restart(current: &Config) -> String {
     let advice = "undo the change, or restart the command to apply it";
 
-    match change::advice_to_pause(current) {
-        Some(pause) if current.redis().is_none() => {
-            format!("{advice}. A restart empties the embedded store, so {pause}")
+    match change::advice_to_take_downtime(current) {
+        Some(downtime) if current.redis().is_none() => {
+            format!("{advice}. A restart empties the embedded store, so {downtime}")
         }
         Some(_) | None => advice.to_owned(),
     }
@@ -109,9 +109,9 @@ pub fn advice_to_restart(current: &Config) -> String {
 pub fn store_refusal(current: &Config) -> String {
     let why = "a change of the store under `run` needs a new Envoy, and retries run again if that store lacks their records";
 
-    match change::advice_to_pause(current) {
-        Some(pause) => format!(
-            "{why}: undo it. Restart the command with it only if both stores have the same records. Otherwise {pause}"
+    match change::advice_to_take_downtime(current) {
+        Some(downtime) => format!(
+            "{why}: undo it. Restart the command with it only if both stores have the same records. Otherwise {downtime}"
         ),
         None => format!("{why}: undo it, or restart the command to apply it"),
     }
@@ -296,9 +296,9 @@ mod tests {
         assert!(!why.contains("to apply it"), "{why}");
 
         let grpc = config(&[&with(&pay, "grpc", json!("protect"))], None);
-        let pause = "empties the embedded store, so accept no new requests";
-        assert_judged(&config(&[&pay], None), &grpc, pause);
-        assert!(store_refusal(&old).contains("Otherwise accept no new requests"));
+        let downtime = "empties the embedded store, so take planned downtime";
+        assert_judged(&config(&[&pay], None), &grpc, downtime);
+        assert!(store_refusal(&old).contains("Otherwise take planned downtime"));
     }
 
     #[test]
@@ -381,8 +381,8 @@ mod tests {
             &sealed(&[("b", "B")], "A"),
             "another protect.hash_key_env",
         );
-        assert_judged(&old, &sealed(&[("b", "B")], "HASH"), "the key a is gone");
-        assert_judged(&old, &sealed(&[("b", "A")], "HASH"), "the key b is gone");
+        assert_judged(&old, &sealed(&[("b", "B")], "HASH"), "key a is gone");
+        assert_judged(&old, &sealed(&[("b", "A")], "HASH"), "key b is gone");
         assert_judged(&old, &sealed(&[("b", "B"), ("a", "A")], "HASH"), "");
     }
 

@@ -85,7 +85,7 @@ impl Metrics {
         let name = "idempotency_settle_questions_total";
         let _ = writeln!(
             text,
-            "# HELP {name} Questions to the service, by their outcome\n# TYPE {name} counter"
+            "# HELP {name} Status queries to the service, by their outcome\n# TYPE {name} counter"
         );
         for ((_, outcome), count) in OUTCOMES.iter().zip(questions) {
             let _ = writeln!(text, "{name}{{outcome=\"{outcome}\"}} {count}");

@@ -22,7 +22,7 @@ impl Secret {
         let text = std::env::var_os(SECRET).unwrap_or_default();
         Self::parse(&text.to_string_lossy()).map_err(|why| {
             StartError::Secret(format!(
-                "{SECRET} {why}. It signs the questions, and the service needs the same one. To make one: \
+                "{SECRET} {why}. It signs the status queries, and the service needs the same one. To make one: \
                  echo \"{PREFIX}$(openssl rand -base64 32)\""
             ))
         })

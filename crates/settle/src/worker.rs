@@ -280,7 +280,7 @@ impl Worker {
         }
         if let Some(id) = found.labels.sealed_with() {
             let text = format!(
-                "its labels are encrypted with the key {id:?}, and protect.keys has none that opens them, so the question lacks them"
+                "its labels are encrypted with the key {id:?}, and protect.keys has none that opens them, so the status query lacks them"
             );
             self.warn_about(&found, &text);
         }

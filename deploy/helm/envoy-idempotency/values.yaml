@@ -143,9 +143,9 @@ store:
 # Runs `idempotency settle`, which asks your service what became of each blocked request, and stores the answer for its retry.
 # Each enforced rule needs `key` and `caller` in its `labels`. The pod has the image, resources, labels and placement of `store`.
 settle:
-  # The service's endpoint for the questions, such as http://payments.default:8080/settle. No rule may cover its path.
+  # The service's endpoint for the status queries, such as http://payments.default:8080/settle. No rule may cover its path.
   url: ""
-  # The name of a Secret with the key IDEMPOTENCY_SETTLE_SECRET, which signs the questions, and with the variables that
+  # The name of a Secret with the key IDEMPOTENCY_SETTLE_SECRET, which signs the status queries, and with the variables that
   # `filter.protect` names. Restart the Deployment when it changes.
   secret: ""
 

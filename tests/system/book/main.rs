@@ -54,6 +54,7 @@ pages! {
     resolve: "docs/operate/resolve.md",
     upgrade: "docs/operate/upgrade.md",
     checks: "docs/reference/checks.md",
+    move_store: "docs/reference/move-store.md",
 }
 
 #[test]

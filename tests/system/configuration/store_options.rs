@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use testkit::cli::{command, run, run_in};
+use testkit::cli::{command, listed_subcommands, run, run_in};
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{
@@ -247,21 +247,7 @@ fn all_cases() -> Vec<(String, &'static str)> {
 fn assert_covers_the_help(cases: &[(String, &str)]) {
     let help = run(&["--help"]).out;
 
-    // The subcommands are the first words in the paragraph "Commands:". A line that is indented
-    // further continues a description.
-    let listed = help
-        .split_once("Commands:\n")
-        .unwrap()
-        .1
-        .split("\n\n")
-        .next()
-        .unwrap();
-    let subcommands = listed
-        .lines()
-        .filter(|line| !line.starts_with("   "))
-        .filter_map(|line| line.split_whitespace().next());
-
-    for subcommand in subcommands.filter(|name| *name != "help") {
+    for subcommand in listed_subcommands(&help) {
         // In a case, the subcommand is the first word, or the second after a variable.
         let own = cases
             .iter()

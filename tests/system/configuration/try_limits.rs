@@ -11,8 +11,8 @@ use testkit::{Envoy, FakeService, Protocol, ask, move_cluster, new_payment};
 
 use super::Cases;
 
-const IDLE_LIMIT: &str = "warning/route-retries per_try_idle_timeout gives up a try";
-const WHOLE_LIMIT: &str = "warning/route-retries per_try_timeout gives up a try";
+const IDLE_LIMIT: &str = "warning/route-retries per_try_idle_timeout gives up on an attempt";
+const WHOLE_LIMIT: &str = "warning/route-retries per_try_timeout gives up on an attempt";
 const CONDITIONS: &str = "retry_on: connect-failure,refused-stream,reset-before-request";
 
 /// Adds a line to the retry policy of a shipped file.

@@ -275,8 +275,11 @@ async fn shadow_passes_only_with_the_envoy_of_its_own_folder() {
     eventually("staging passes", has_passed).await;
 
     for (production, difference) in [
-        (in_shadow_mode(REDIS, "shared"), "another store"),
-        (in_shadow_mode(&store, "[{ constant: a }]"), "another scope"),
+        (in_shadow_mode(REDIS, "shared"), "different store"),
+        (
+            in_shadow_mode(&store, "[{ constant: a }]"),
+            "different scope",
+        ),
     ] {
         let ended = production.run("shadow").expect(exit::FINDINGS, difference);
         assert!(!ended.out.contains("PASS"), "{ended:?}");

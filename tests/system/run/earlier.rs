@@ -104,7 +104,7 @@ async fn assert_a_breaking_change_is_reported(store: &str) -> Service {
     for _ in 0..2 {
         let said = warnings_at_stop(shop.start(&new_scope).await).await;
         assert!(
-            said.contains("(x-account-id in place of x-account-id + a constant), so retries of earlier ones would run again"),
+            said.contains("(x-account-id in place of x-account-id + a constant), so retries of earlier requests would run again"),
             "{said}"
         );
         assert_eq!(said.matches(WARNING).count(), 1, "{said}");
@@ -203,7 +203,7 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
     let said = warnings_at_stop(running).await;
     for effect in [
         "another store.redis.key_prefix would lose the records",
-        "retries of earlier ones get 422",
+        "retries of earlier requests get 422",
     ] {
         assert_eq!(said.matches(effect).count(), 1, "{said}");
     }

@@ -14,7 +14,7 @@ const NEW_COUNTERS: [&str; 2] = ["shadow.no_key", "shadow.over_limits"];
 
 /// The filter's counters in the manual's table.
 fn documented_counters() -> Vec<String> {
-    let page = read("docs/operate/roll-out.md");
+    let page = read("docs/reference/shadow.md");
     // The names are in backticks, in the first cell of each row.
     let cells = page
         .lines()

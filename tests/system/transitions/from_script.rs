@@ -1,4 +1,4 @@
-//! A user of 0.8.0's `protect.sh` moves to `idempotency protect`, as the reference says.
+//! A user of 0.8.0's `protect.sh` moves to `idempotency protect`, as the manual says.
 //!
 //! `guide-0.8.0/` is that user's folder once the rule is enforced: the files of that release's guide, and the
 //! `protected.yaml` that its command made of them.
@@ -58,7 +58,7 @@ impl User {
 
     /// Adds the reference's section `envoy` to `idempotency.yaml`, which `protect` needs.
     fn add_section(&self) {
-        let section = yaml_after("docs/reference/envoy.md", "<!-- move: section -->");
+        let section = yaml_after("docs/operate/upgrade.md", "<!-- move: section -->");
         let settings = self.file("idempotency.yaml") + &self.with_real_ports(&section);
 
         self.save("idempotency.yaml", &settings);

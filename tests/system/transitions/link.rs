@@ -129,7 +129,7 @@ async fn the_key_is_left_to_a_user_who_has_a_redis_proxy_or_has_set_it() {
         assert_eq!(layers(&file.text), layers(source));
 
         let is_warning =
-            |line: &&str| line.starts_with("warning") && line.contains("link to Redis");
+            |line: &&str| line.starts_with("warning") && line.contains("connection to Redis");
         file.messages.lines().filter(is_warning).count()
     };
     let with_layer = |source: &str, layer: Value| {

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
-use idempotency_lint::change::ALLOW_ONCE;
 use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_file, is_allowed};
 use idempotency_manifest::{File, InputError, Span};
 use serde_json::{Map, Value, json};
@@ -199,8 +198,6 @@ impl Comparison {
                 continue;
             }
 
-            // The file is written despite a warning, so there is nothing to accept.
-            finding.advice = finding.advice.replace(ALLOW_ONCE, "");
             explain(&mut finding);
             self.findings.push(finding);
         }

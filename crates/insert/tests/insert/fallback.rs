@@ -37,7 +37,7 @@ fn an_unknown_field_makes_its_route_inline_and_the_warning_has_the_cause_and_the
     assert!(!is_detached(&inserted));
     assert!(has_warning(
         &inserted,
-        "this route runs inline because of `lb_subset_config`. If its client leaves, the request is cancelled, and a retry gets 424"
+        "this route runs inline because of `lb_subset_config`. If a client disconnects, Envoy cancels its request, and a retry gets 424"
     ));
 }
 

@@ -131,7 +131,7 @@ impl Outcome {
     /// Lists a filter under the file in which it is written, and under `holder` if that only refers
     /// to it.
     fn record_filter(&mut self, group: &Group, holder: usize, filter: FilterSummary) {
-        let origin = group.origin(&filter.path, Span::NONE);
+        let origin = group.file_location(&filter.path, Span::NONE);
         let Some(origin_file) = self.files.get_mut(origin.file) else {
             return;
         };
@@ -168,7 +168,7 @@ impl Outcome {
 
         for mut finding in findings {
             let holder = group.holder(&finding.path, finding.span);
-            let origin = group.origin(&finding.path, finding.span);
+            let origin = group.file_location(&finding.path, finding.span);
             let Some(file) = self.files.get_mut(origin.file) else {
                 continue;
             };

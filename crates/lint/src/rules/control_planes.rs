@@ -9,7 +9,7 @@ use idempotency_manifest::{Filter, Host, Manifest};
 use idempotency_model::gateway::Attachment;
 use idempotency_model::istio::{Extension, Proxies};
 use idempotency_model::kubernetes::Index;
-use idempotency_model::reach::TargetProxies;
+use idempotency_model::target_proxies::TargetProxies;
 
 use super::mesh::bypass::{self, Protection};
 use super::mesh::{rewrites, route_tables};

@@ -1,6 +1,6 @@
 //! Envoy's `disabled` can switch the filter off for all covered requests.
 
-use crate::shop::MinimalBootstrap;
+use crate::minimal_bootstrap::MinimalBootstrap;
 
 const CODE: &str = "filter-disabled";
 const FILTER_CONFIG: &str = "'@type': type.googleapis.com/envoy.config.route.v3.FilterConfig";

@@ -12,7 +12,7 @@ use testkit::files::files;
 use testkit::merge::parse_yaml;
 
 use crate::harness::Check;
-use crate::shop::{HTTP, MinimalBootstrap};
+use crate::minimal_bootstrap::{HTTP, MinimalBootstrap};
 use crate::{Scratch, read};
 
 const AUTHZ: &str = "ext_authz.v3.ExtAuthz";

@@ -4,7 +4,7 @@
 //! `/static/../payments`. If Envoy doesn't normalize paths, such a request takes the route of
 //! `/static`. That is a warning if it can change what happens to the payment, and otherwise a note.
 
-use crate::shop::MinimalBootstrap;
+use crate::minimal_bootstrap::MinimalBootstrap;
 
 const CODE: &str = "path-normalization";
 const JWT: &str = "jwt_authn.v3.JwtAuthentication";

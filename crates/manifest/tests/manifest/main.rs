@@ -127,7 +127,7 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
 
     // A path in the group leads back to the file, and to the path within it.
     let path = format!("{}spec.http[0]", group.path_prefix(1));
-    let location = group.origin(&path, retries);
+    let location = group.file_location(&path, retries);
     assert_eq!(
         (location.file, location.path, location.line),
         (1, "spec.http[0]", 7)

@@ -51,6 +51,7 @@ mod cluster;
 mod cluster_patch;
 mod connection_manager;
 mod cors;
+mod filter_position;
 mod gate;
 mod grpc_lua;
 mod guard_need;
@@ -72,7 +73,6 @@ mod retry_verdict;
 mod route;
 mod route_condition;
 mod route_retries;
-mod site;
 pub mod spelling;
 mod stats_matcher;
 mod stats_name;
@@ -87,6 +87,7 @@ pub(crate) use self::cluster_patch::{UNCOUNTED, patched_cluster_gap, patched_pat
 pub use self::connection_manager::ConnectionManager;
 pub(super) use self::connection_manager::stream_window;
 pub use self::cors::is_cors_policy;
+pub use self::filter_position::FilterPosition;
 pub use self::grpc_lua::contains_grpc_lua;
 pub(crate) use self::grpc_lua::without_comments;
 pub use self::guard_need::GuardNeed;
@@ -114,7 +115,6 @@ pub use self::route_retries::{
     GuardGap, RATE_LIMITED, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries,
     safe_part_of,
 };
-pub use self::site::FilterPosition;
 pub use self::stats_matcher::{KeptStats, StatsMatcher};
 pub use self::stats_name::canonical_stats_name;
 pub use self::unreadable::unreadable_values;

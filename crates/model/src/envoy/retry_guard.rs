@@ -9,9 +9,9 @@ use idempotency_manifest::Node;
 use serde_json::json;
 
 use super::connection_manager::ConnectionManager;
+use super::filter_position::FilterPosition;
 use super::http_filter::HttpFilter;
 use super::route::Levels;
-use super::site::FilterPosition;
 
 /// What keeps the router of a connection manager from sending a claimed request twice.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 use super::overlap::{Overlap, RouteMatch, RoutePath};
 use crate::gateway::{PathType, RuleMatch};
 use crate::istio::VirtualMatch;
-use crate::reach::Usage;
+use crate::target_proxies::Usage;
 
 impl From<Usage> for Overlap {
     fn from(usage: Usage) -> Self {

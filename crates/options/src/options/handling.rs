@@ -19,7 +19,7 @@ options! {
     pub struct Handling {
         /// How long a client waits for your service before the client gets 504 [default: 30s].
         #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]
-        timeout: Option<Duration> = duration(parse_timeout).comment("How long the service may take to begin its response to a covered request."),
+        timeout: Option<Duration> = duration(parse_timeout).comment("How long the service may take to begin its response to a protected request."),
 
         /// How long a request may run in total. If a request ends after its client got 504, the
         /// response is still stored, and the retry gets that response [default: the value of
@@ -28,7 +28,7 @@ options! {
         execute_timeout: Option<Duration> = duration(parse_timeout),
 
         #[arg(skip)]
-        transparent: bool = switch().comment("Paths arrive as they were sent, and requests that no rule covers have no time limit."),
+        transparent: bool = switch().comment("Your service gets each path as the client sent it, and requests that no rule covers have no time limit."),
     }
 }
 

@@ -27,7 +27,7 @@ options! {
         /// The URL of your service, as http://HOST:PORT or https://HOST:PORT. With https, Envoy
         /// verifies the service's certificate.
         #[arg(long, value_name = "URL", help_heading = None, display_order = 0)]
-        upstream: Option<String> = checked(Address::parse_upstream).comment("The service, and the address for its clients."),
+        upstream: Option<String> = checked(Address::parse_upstream).comment("`upstream` is the address of your service, and `listen` is the address that clients connect to."),
 
         /// The address that clients connect to. Port 0 picks any free port [default:
         /// 127.0.0.1:10000].
@@ -37,7 +37,7 @@ options! {
         /// The public signing keys of the token issuer. Pass an https:// URL, an http:// URL on
         /// this machine, or a file.
         #[arg(long, value_name = "URL|FILE", help_heading = TOKENS)]
-        jwks: Option<String> = key_set().comment("A covered request needs a token that these keys verify."),
+        jwks: Option<String> = key_set().comment("The public signing keys of the token issuer. A protected request needs a token that these signing keys verify."),
 
         /// The value that a token must have in its `iss` claim.
         #[arg(long, value_name = "ISSUER", help_heading = TOKENS)]
@@ -56,23 +56,23 @@ options! {
         /// How far the issuer's clock may differ from this machine's when a token's `nbf` and `exp`
         /// are checked [default: 1s, but `init` writes 30s].
         #[arg(long, value_name = "DURATION", value_parser = parse_clock_skew, help_heading = TOKENS)]
-        jwt_clock_skew: Option<Duration> = duration(parse_clock_skew).comment("How far the issuer's clock may differ."),
+        jwt_clock_skew: Option<Duration> = duration(parse_clock_skew).comment("How far the token issuer's clock may differ from the clock of this machine."),
 
         /// Pass the X-Forwarded-* and x-request-id headers from these addresses on to your service.
         /// Can be repeated. Loopback addresses are trusted too, unless you pass `none`.
         #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = parse_peers, help_heading = NETWORK)]
-        trusted_proxy: Vec<Peers> = list(parse_peers).comment("Whose X-Forwarded-* headers reach the service, besides loopback's."),
+        trusted_proxy: Vec<Peers> = list(parse_peers).comment("X-Forwarded-* headers reach your service only from these addresses and from loopback. `none` trusts no address."),
 
         /// Send the key to your service in this header, and remove the Idempotency-Key header. A
         /// proxy written in Go may send a request twice if the request has an Idempotency-Key
         /// header.
         #[arg(long, value_name = "HEADER", value_parser = ForwardedKey::parse_name, help_heading = NETWORK)]
-        forward_key_as: Option<String> = value(ForwardedKey::parse_name).comment("The service gets the key in this header alone."),
+        forward_key_as: Option<String> = value(ForwardedKey::parse_name).comment("Your service gets the key in this header instead of in Idempotency-Key."),
 
         /// Serve HTTPS and HTTP/2 with the certificate chain in this PEM file. You can renew the
         /// certificate without a restart.
         #[arg(long, value_name = "FILE", help_heading = NETWORK)]
-        tls_cert: Option<PathBuf> = path().comment("HTTPS. A renewed certificate needs no restart."),
+        tls_cert: Option<PathBuf> = path().comment("The certificate chain for HTTPS. You can renew the certificate without a restart."),
 
         /// The private key for --tls-cert, as a PEM file.
         #[arg(long, value_name = "FILE", help_heading = NETWORK)]
@@ -80,24 +80,24 @@ options! {
 
         /// Serve /healthz, /readyz and /metrics, and nothing else, at this address.
         #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
-        admin_listen: Option<SocketAddr> = value(parse_local).comment("/healthz, /readyz and /metrics."),
+        admin_listen: Option<SocketAddr> = value(parse_local).comment("The address that serves /healthz, /readyz and /metrics."),
 
         /// Also serve the web console, where you can find and unblock payments. This needs --store.
         /// If you pass no address, the console listens on a free port of 127.0.0.1.
         #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = ANY_PORT, value_parser = parse_local, help_heading = OPERATION)]
-        console: Option<SocketAddr> = address_or_switch().comment("The pages on which to find and resolve failed requests."),
+        console: Option<SocketAddr> = address_or_switch().comment("The web console, where you can find and unblock payments."),
 
         /// Send a status query to this URL of your service for each failed request, and store the
         /// answer, as `settle` does. This needs --store and the environment variable
         /// IDEMPOTENCY_SETTLE_SECRET.
         #[arg(long, value_name = "URL", help_heading = OPERATION)]
         settle: Option<String> =
-            checked(Endpoint::parse).comment("The service is asked here about failed requests. It needs IDEMPOTENCY_SETTLE_SECRET."),
+            checked(Endpoint::parse).comment("Your service gets a status query at this URL for each failed request. This needs IDEMPOTENCY_SETTLE_SECRET."),
 
         /// Serve Envoy's admin interface at this address. Anyone who can reach this address can
         /// stop Envoy.
         #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
-        admin: Option<SocketAddr> = value(parse_local).comment("Envoy's admin interface."),
+        admin: Option<SocketAddr> = value(parse_local).comment("The address of Envoy's admin interface. Anyone who can reach it can stop Envoy."),
     }
 }
 

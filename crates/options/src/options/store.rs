@@ -25,7 +25,7 @@ options! {
         /// postgres://USER@HOST:PORT/DATABASE, or redis://HOST:PORT.
         #[arg(long, value_name = "FILE|URL", env = STORE_URL, hide_env_values = true, help_heading = RECORDS_HEADING)]
         store: Option<String> =
-            file_or_url().comment("The records, which survive a crash. For several instances, take postgres://USER@HOST/DATABASE."),
+            file_or_url().comment("The SQLite file for the records, which survive a crash. For several instances, use postgres://USER@HOST/DATABASE."),
 
         /// Read the store's password from this file, instead of from PGPASSWORD or REDIS_PASSWORD.
         #[arg(long, value_name = "FILE", help_heading = RECORDS_HEADING)]
@@ -34,14 +34,14 @@ options! {
         /// The size limit of the SQLite file or the PostgreSQL table. Above this size, requests
         /// with new keys get 503 [default: 10GiB for SQLite].
         #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = RECORDS_HEADING)]
-        store_limit: Option<String> = value(parse_limit).comment("Beyond this size, new keys get 503."),
+        store_limit: Option<String> = value(parse_limit).comment("When the store reaches this size, requests with new keys get 503."),
 
         /// The address of Redis, as redis://HOST:PORT/DATABASE, unix:///PATH or HOST:PORT. Use
         /// rediss:// for TLS. Put the password into the environment variable REDIS_PASSWORD or into
         /// a file, because every user of the machine can read the arguments of a process. For
         /// several Sentinels or cluster nodes, repeat the option or separate the URLs with commas.
         #[arg(long, value_name = "URL", env = REDIS_URL, hide_env_values = true, help_heading = REDIS_HEADING)]
-        redis: Vec<String> = single_redis_url().comment("The records. A password is in REDIS_PASSWORD, or in redis_password_file."),
+        redis: Vec<String> = single_redis_url().comment("The Redis for the records. Put its password into REDIS_PASSWORD, or set redis_password_file."),
 
         /// Connect to a Redis Cluster. The URL can point to any node.
         #[arg(long, help_heading = REDIS_HEADING)]
@@ -112,6 +112,13 @@ fn single_redis_url() -> Codec<Vec<String>> {
 }
 
 pub fn parse_limit(text: &str) -> Result<String, &'static str> {
+    let unit = text.trim_start_matches(|character: char| !character.is_ascii_alphabetic());
+    if unit.starts_with(['T', 't']) {
+        return Err(
+            "expected a number with the unit KB, MB, GB, KiB, MiB or GiB. There is no larger unit, so write 1024GiB for 1 TiB",
+        );
+    }
+
     if parse_size(text)? < MIN_LIMIT_BYTES {
         Err("expected at least 1MiB")
     } else {

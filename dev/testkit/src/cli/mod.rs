@@ -169,6 +169,19 @@ pub fn run_in(folder: &Path, arguments: &[&str]) -> Ended {
     Cli::new(arguments).current_dir(folder).run()
 }
 
+/// The subcommands that the output of `-h` or `--help` lists, without `help`. They are between the
+/// usage and the options: in groups, or in old releases under "Commands:".
+pub fn listed_subcommands(help: &str) -> Vec<&str> {
+    let (_, from_usage) = help.split_once("Usage: ").unwrap();
+    let (list, _) = from_usage.split_once("\nOptions:").unwrap();
+
+    // A title is not indented. A line that is indented further continues a description.
+    list.lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !["", "help"].contains(name))
+        .collect()
+}
+
 /// The command, without the user's variables that would change what it does.
 pub fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(Cli::path());

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::case::{ClientProtocol, Probe};
 use super::forgery::forged_headers;
 use super::scenario::Scenario;
-use super::site::SharedFixture;
+use super::shared_fixture::SharedFixture;
 use super::transport::{Connection, connector};
 use crate::client::{CLIENT_TIMEOUT, h1};
 use crate::{H1, Protocol, Request, Response, Server, send_once, unique_key};

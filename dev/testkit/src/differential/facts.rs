@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::case::{Execution, FOLDER, load};
 use super::client::Exchange;
 use super::scenario::Scenario;
-use super::site::SharedFixture;
+use super::shared_fixture::SharedFixture;
 use super::spans::{self, Span};
 use crate::Seen;
 use crate::client::message::HeaderLine;

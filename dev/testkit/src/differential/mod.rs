@@ -11,7 +11,7 @@ mod facts;
 mod forgery;
 pub mod scenario;
 mod services;
-mod site;
+mod shared_fixture;
 mod spans;
 mod transport;
 
@@ -27,7 +27,7 @@ use self::client::{Client, Exchange};
 use self::comparison::Trial;
 use self::facts::Records;
 use self::scenario::scenarios;
-use self::site::SharedFixture;
+use self::shared_fixture::SharedFixture;
 use crate::envoy::binary_version;
 use crate::{Envoy, Protocol, Request, Seen, eventually, send_once, unique_key};
 

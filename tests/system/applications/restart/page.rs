@@ -1,4 +1,5 @@
-//! The blocks of code that docs/operate/restart.md, "the page", shows, and the files that it names.
+//! The blocks of code that docs/operate/restart.md ("the page") and its two reference pages show,
+//! and the files that they name.
 
 use std::net::SocketAddr;
 
@@ -8,6 +9,7 @@ use crate::command::replaced;
 use crate::restart::front::Front;
 
 pub const PATH: &str = "docs/operate/restart.md";
+const REFERENCE: [&str; 2] = ["docs/reference/restart.md", "docs/reference/proxies.md"];
 pub const SCRIPT: &str = "deploy/restart/restart-service.sh";
 pub const DROP_IN: &str = "deploy/restart/pause-payments.conf";
 
@@ -18,8 +20,8 @@ pub const SERVICE: &str = "127.0.0.1:3000";
 
 /// Returns the block that follows `<!-- restart: NAME -->`.
 pub fn block(name: &str) -> String {
-    let page = read(PATH);
-    let (_, rest) = page
+    let pages = read(PATH) + &REFERENCE.map(read).concat();
+    let (_, rest) = pages
         .split_once(&format!("<!-- restart: {name} -->\n```"))
         .unwrap();
     let (_language, rest) = rest.split_once('\n').unwrap();

@@ -1,7 +1,7 @@
 //! A proxy stands between `run` and the service, while the service is stopped, killed or reloaded.
 //!
 //! The filter releases a key after a 503, and blocks it with 424 after a 502. So a proxy must
-//! answer 503 only for a request that the service never got. docs/operate/restart.md ("the page")
+//! answer 503 only for a request that the service never got. docs/reference/proxies.md ("the page")
 //! recommends settings for each proxy, and describes a rehearsal that checks them.
 
 use testkit::files::read;

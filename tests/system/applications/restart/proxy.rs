@@ -1,7 +1,7 @@
 //! Starts the proxies that can stand between the filter and the service.
 //!
 //! Each forwards to a [`Shop`]. `lines` are further settings, such as those of
-//! docs/operate/restart.md.
+//! docs/reference/proxies.md.
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -86,7 +86,7 @@ fn a_wrong_file_or_listener_gets_an_error_with_a_remedy() {
         (SHOP, "missing.yaml", USAGE, "give the file that Envoy gets with -c"),
         (SHOP, "-", USAGE, "can't be standard input"),
         ("services: { envoy: {} }", "envoy.yaml", REFUSED, "give the file that Envoy gets with -c"),
-        (&earlier.text("protected.yaml"), "envoy.yaml", REFUSED, "give the file without it"),
+        (&earlier.text("protected.yaml"), "envoy.yaml", REFUSED, "Use your original file"),
         (&two_listeners, "envoy.yaml", USAGE, "choose with --listener, among ingress (line 4), public"),
         (SHOP, "envoy.yaml --listener other", USAGE, "the listeners for HTTP are ingress"),
     ];

@@ -363,8 +363,8 @@ fn a_list_or_a_pattern_in_the_path_of_a_rule_gets_a_warning() {
     let scratch = Scratch::new();
 
     for (condition, says) in [
-        ("path: { prefix: '/payments,/refunds' }", "no list"),
-        ("path: { exact: '/payments|/refunds' }", "no list"),
+        ("path: { prefix: '/payments,/refunds' }", "as a list"),
+        ("path: { exact: '/payments|/refunds' }", "as a list"),
         ("path: { prefix: '/payments/<id>' }", "not a wildcard"),
         ("path: { prefix: '/payments/[0-9]+' }", "not a wildcard"),
         (

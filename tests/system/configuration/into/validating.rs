@@ -180,7 +180,7 @@ fn a_guard_that_is_incomplete_or_edited_in_either_listener_counts_as_none() {
 fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
     let limited = with_header(protected(), "x-envoy-upstream-rq-per-try-timeout-ms", "100");
     let limit_warning =
-        "warning route-retries: x-envoy-upstream-rq-per-try-timeout-ms gives up a try";
+        "warning route-retries: x-envoy-upstream-rq-per-try-timeout-ms gives up on an attempt";
     assert_findings(
         &limited,
         &[

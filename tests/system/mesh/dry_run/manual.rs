@@ -113,7 +113,7 @@ fn no_block_that_is_appended_to_the_guides_values_drops_their_key_prefix() {
     let mut rendered_blocks = 0;
 
     for (page, target) in [
-        ("docs/reference/chart.md", "sidecar"),
+        ("docs/reference/chart.md", "gateway"),
         ("docs/deploy/istio.md", "gateway"),
         ("docs/deploy/envoy-gateway.md", "envoy-gateway"),
     ] {

@@ -1,4 +1,4 @@
-//! Moves to another store as docs/deploy/sql.md says.
+//! Moves to another store as docs/reference/move-store.md says.
 //!
 //! For a while, the `run` on the old store forwards to the `run` on the new store. So earlier
 //! payments are still replayed, and new ones get a record in both.

@@ -10,7 +10,7 @@ use idempotency_model::entries::{RouteEntry, Source};
 use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
 use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::reach::TargetProxies;
+use idempotency_model::target_proxies::TargetProxies;
 
 use super::hosts;
 use super::matches::covered_entries;

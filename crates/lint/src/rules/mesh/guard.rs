@@ -13,7 +13,7 @@ use idempotency_model::gateway::{
 use idempotency_model::istio::{ConfigPatch, Context, EnvoyFilter, Proxies, service_of_host};
 use idempotency_model::kubernetes::{Id, Index, is_same_id};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::reach::TargetProxies;
+use idempotency_model::target_proxies::TargetProxies;
 
 use super::matches::{http_rule_may_take, target_overlap};
 use super::older_module;

@@ -3,7 +3,7 @@
 
 use idempotency_manifest::Node;
 use idempotency_model::envoy::find_all;
-use idempotency_model::reach::TargetProxies;
+use idempotency_model::target_proxies::TargetProxies;
 
 /// The first minor version whose module forbids the retries of an inline request.
 const FIRST_WITH_GUARD: u32 = 6;

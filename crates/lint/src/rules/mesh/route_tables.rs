@@ -10,7 +10,7 @@ use idempotency_model::gateway::{Gateway, Listener, Merging};
 use idempotency_model::istio::{IstioGateway, Server, VirtualService};
 use idempotency_model::kubernetes::{Index, Location, Resource, is_same_id};
 use idempotency_model::paths::overlap::RuleSet;
-use idempotency_model::reach::TargetProxies;
+use idempotency_model::target_proxies::TargetProxies;
 
 use super::matches::covered_entries;
 use crate::codes::Code;

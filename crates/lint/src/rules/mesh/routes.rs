@@ -11,7 +11,7 @@ use idempotency_model::gateway::{BackendTrafficPolicy, GrpcRoute, HttpRoute};
 use idempotency_model::istio::VirtualService;
 use idempotency_model::kubernetes::{Id, Index};
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
-use idempotency_model::reach::TargetProxies;
+use idempotency_model::target_proxies::TargetProxies;
 
 use super::guard::GatewayGuard;
 use super::matches::target_overlap;

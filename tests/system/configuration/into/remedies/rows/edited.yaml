@@ -172,7 +172,7 @@
   remedy: remove it
   mistake: [["explicit_http_config: { http_protocol_options: { enable_trailers: true } }", "explicit_http_config: { http_protocol_options: { enable_trailers: true } }\n        retry_policy: { retry_on: reset }"]]
 - says: "[execute-routes]"
-  remedy: change the file without the filter, and generate this one again
+  remedy: make the change in your original file
   mistake: [["cluster: shop", "cluster: other"]]
   then: { target: "cluster: other" }
 - says: "[execute-timeout]"

@@ -35,10 +35,10 @@
     action: "rate_limits: [{ actions: [{ remote_address: {} }] }]"
   vouches: true
 - says: "[filter-order]"
-  remedy: "may stay in front: then accept this with the comment `# validate --allow filter-order`"
+  remedy: "may stay in front of the filter. In that case, accept this with the comment `# validate --allow filter-order`"
   given: { filters: *limit_first }
   then: { root: "# validate --allow filter-order" }
-- says: it can't count detached requests behind the filter
+- says: this rate limit couldn't count detached requests
   remedy: "`# validate --allow filter-order`"
   given:
     filters: *global_limit
