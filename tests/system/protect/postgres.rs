@@ -106,10 +106,9 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
     folder
         .0
         .put("idempotency.yaml", &format!("{section}{settings}"));
-    folder.run("serve-store").expect(
-        exit::USAGE,
-        "doesn't say which store the store service uses",
-    );
+    folder
+        .run("serve-store")
+        .expect(exit::USAGE, "doesn't name the store");
     without_writing(&folder, || folder.run("protect"))
         .expect(exit::FINDINGS, "envoy.store has no records");
     folder

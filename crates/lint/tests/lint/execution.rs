@@ -541,7 +541,7 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
             "",
             "internal_address_config: { unix_sockets: true }",
         ),
-        &["warning/cluster-header behind a balancer"],
+        &["warning/cluster-header through a load balancer"],
     );
 
     cases.check();

@@ -39,10 +39,10 @@ fn a_stats_matcher_must_keep_what_the_alerts_need() {
         ("native", ISTIO, Some("dynamicmodulescustom.idempotency.")),
         ("minimal", "inclusion_list: { patterns: [{ prefix: http. }] }", ALL),
         ("minimal", "inclusion_list: { patterns: [{ prefix: wasmcustom. }] }", Some("wasm.idempotency.vm_reload and 4")),
-        ("minimal", "inclusionList: { patterns: [{ contains: idempotency }] }", Some("server.uptime:")),
+        ("minimal", "inclusionList: { patterns: [{ contains: idempotency }] }", Some("server.uptime, and alerts")),
         ("minimal", "exclusion_list: { patterns: [{ prefix: cluster. }] }", None),
         ("minimal", "exclusion_list: { patterns: [{ prefix: WASM, ignore_case: true }] }", ALL),
-        ("minimal", "exclusion_list: { patterns: [{ safe_regex: { regex: '.*y.failed_replies' } }] }", Some("failed_replies:")),
+        ("minimal", "exclusion_list: { patterns: [{ safe_regex: { regex: '.*y.failed_replies' } }] }", Some("failed_replies, and alerts")),
     ];
 
     for (file, matcher, hidden) in cases {
@@ -58,7 +58,7 @@ fn an_envoy_proxys_stats_matches_must_keep_what_the_alerts_need() {
     #[rustfmt::skip]
     let cases = [
         ("{ type: Prefix, value: http. }", Some("wasmcustom.idempotency.executed")),
-        ("{ type: Prefix, value: wasm }, { value: server. }", Some("server.uptime:")),
+        ("{ type: Prefix, value: wasm }, { value: server. }", Some("server.uptime, and alerts")),
         ("{ type: RegularExpression, value: 'wasm.*' }, { value: server.uptime }", None),
     ];
 

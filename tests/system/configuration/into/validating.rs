@@ -263,7 +263,7 @@ fn only_a_route_with_safe_resets_may_tell_the_guard_to_pass_a_refused_stream() {
     // With `retry_on: 5xx`, the mark would be wrong, and its lack is only a note.
     assert_findings(
         &http2,
-        &["note refused-streams: blocked although nothing ran"],
+        &["note refused-streams: blocked, although nothing ran"],
     );
     assert_findings(
         &with_routes(http2.clone(), mark),
@@ -274,7 +274,7 @@ fn only_a_route_with_safe_resets_may_tell_the_guard_to_pass_a_refused_stream() {
     let safe = with_routes(http2, retry_refused);
     assert_findings(
         &safe,
-        &["warning refused-streams: blocked although nothing ran"],
+        &["warning refused-streams: blocked, although nothing ran"],
     );
     assert_findings(&with_routes(safe, mark), &[]);
 }

@@ -127,7 +127,7 @@ fn fault_of_risk(risk: &Located<MeshRisk>) -> Fault {
     match risk.what {
         MeshRisk::TryTimeout(setting) => {
             let message = format!(
-                "{setting} gives up a try that may be executing, so its outcome is unknown"
+                "{setting} gives up on an attempt that may still be running, so its outcome is unknown"
             );
             let advice = "take the timeout for each try out of covered routes";
             Fault::warning(at, message, advice)
