@@ -1,8 +1,13 @@
 # The files of a release, and their checks: see docs/dev/release.md.
 
-PARTS ?= dist dist-test install-test systemd-test compat test-repeats e2e-matrix fuzz native-miri native-asan clients chaos
+PARTS ?= advisories dist dist-test install-test systemd-test compat test-repeats e2e-matrix fuzz native-miri native-asan clients chaos
 
 ##@ Release
+
+.PHONY: advisories
+advisories: advisory-tools ## check Cargo.lock against RustSec's advisories; ADVISORY_DB=FOLDER takes a clone of them
+	@audit=$$(scripts/tool.sh cargo-audit); \
+	"$$audit/cargo-audit" audit --deny unsound $(if $(ADVISORY_DB),--db '$(ADVISORY_DB)' --no-fetch)
 
 .PHONY: dist
 dist: dist-tools licences build ## pack a release into dist/; RUNBOOKS=https://…

@@ -28,6 +28,10 @@ full-tools:
 
 # For the parts of `make release-check`.
 
+.PHONY: advisory-tools
+advisory-tools:
+	@scripts/require.sh cargo micromamba
+
 .PHONY: dist-tools
 dist-tools:
 	@scripts/require.sh $(DIST_TOOLS)

@@ -14,6 +14,7 @@ set -euo pipefail
 # For `go` it prints the program, which may be one on PATH. KUBERNETES_TOOLS may name a folder to take for `kubernetes`.
 TOOLS='
 actionlint     conda   actionlint actionlint==1.7.12
+cargo-audit    conda   cargo-audit cargo-audit==0.22.1
 cargo-deny     conda   cargo-deny cargo-deny==0.19.0
 cargo-nextest  conda   cargo-nextest cargo-nextest==0.9.132
 certifi        pypi    certifi==2026.10.19.post1

@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [dist dist-test, install-test, systemd-test, compat, test-repeats, e2e-matrix, fuzz, native-miri, native-asan, clients, chaos]
+        parts: [advisories, dist dist-test, install-test, systemd-test, compat, test-repeats, e2e-matrix, fuzz, native-miri, native-asan, clients, chaos]
     steps:
       - uses: actions/checkout@v5
         with:
