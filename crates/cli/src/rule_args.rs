@@ -238,8 +238,8 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
 fn parse_max_body(text: &str) -> Result<String, &'static str> {
     if parse_size(text)? > MAX_BODY_BYTES {
         return Err(
-            "expected at most 16MiB, because Envoy keeps the body in memory. For larger bodies, set \
-             max_request_body_bytes to \"unlimited\" in a configuration file. See docs/reference/settings.md",
+            "expected at most 16MiB, because Envoy keeps the body in memory. Larger bodies need \
+             a configuration file with further settings: see docs/guides/uploads.md",
         );
     }
     Ok(text.trim().to_owned())

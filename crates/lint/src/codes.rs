@@ -666,9 +666,9 @@ codes! {
             again, but the client then gets the same error until the record expires.",
         remedy: "Include the default statuses in `release_statuses`, because your list replaces \
             the default list. If your service can answer with such a status after a request has \
-            taken effect, list single statuses in `replay_statuses` in place of `4xx`. The filter \
-            then treats that status as a failure. If you want the status to be replayed, list it \
-            in `replay_statuses`.",
+            taken effect, leave that status out of `release_statuses`, and list single statuses in \
+            `replay_statuses` in place of `4xx`. The filter then treats that status as a failure. \
+            If you want the status to be replayed, list it in `replay_statuses`.",
     }
     RuleUnchecked = "rule-unchecked" {
         meaning: "So many rules or routes begin alike that the checks for `rule-unreachable` and \

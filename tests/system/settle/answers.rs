@@ -385,7 +385,8 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
     settling
         .wait_output("not stored: the record's labels are encrypted with the key \"2025-01\"")
         .await;
-    assert!(settling.stop().await.contains("so the question lacks them"));
+    let output = settling.stop().await;
+    assert!(output.contains("so the status query lacks them"));
 
     assert_eq!(
         service.about(1)[0].body["data"]["labels"]["key"],

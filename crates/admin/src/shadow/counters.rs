@@ -107,7 +107,7 @@ pub const OBJECTIONS: [Counter; 12] = [
         name: "shadow.failed_replies",
         under_enforce: "these are retries of a request that failed, or of a request whose client \
             disconnected under `execution: inline`. Once you enforce, such a payment is blocked, and its \
-            retries get 424 until you resolve its record",
+            retries get 424 until you resolve its record. If the record expires first, a retry runs again",
         advice: "be ready to unblock such payments, as docs/operate/resolve.md describes. If they happen \
             when your service restarts, follow docs/operate/restart.md. With `execution: detached`, a \
             client that disconnects doesn't block its payment. Such a client is then counted here only if \

@@ -33,7 +33,7 @@ store:
 {%- if let Some(quotas) = quotas %}
 
 store:
-  # These quotas limit what each Envoy may store. When a quota is used up, requests with new keys get 503.
+  # These quotas limit what each Envoy may store. When a quota is used up, new payments are refused or get no replay.
   # They are enough for {{ quotas.capacity() }} with responses of 1 KiB, even if one caller sends all the keys.
   # Give Redis {{ quotas.redis_mebibytes() }} MiB of memory for each Envoy. Add more for restarts, because a restarted Envoy counts
   # from zero while its old records are still in Redis.

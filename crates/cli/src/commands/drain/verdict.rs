@@ -23,7 +23,8 @@ pub fn warnings(report: &Report) -> Vec<String> {
     if outcomes.failed_records > 0 {
         warnings.push(format!(
             "{} failed during the drain. The retries of such a payment get 424 until you resolve its \
-             record\n  -> find the records with `idempotency list --state failed`. One possible cause is \
+             record. If the record expires first, a retry runs again\n  \
+             -> find the records with `idempotency list --state failed`. One possible cause is \
              that your service sends its own calls, for example to its ledger, through a listener that the \
              drain has closed. If so, send those calls through an OUTBOUND listener",
             count(outcomes.failed_records, "record")

@@ -129,7 +129,8 @@ fn loss_to_change(loss: Loss, life: &str) -> Change {
     );
     let advice = format!(
         "keep the old store, because the filter can't move records. If you need the new store, \
-         chain two proxies as docs/reference/move-store.md describes, or {}",
+         {}. With `run` on Redis or a database, you can instead chain two proxies, as \
+         docs/reference/move-store.md describes",
         downtime_advice(life)
     );
 
