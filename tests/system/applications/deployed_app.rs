@@ -51,8 +51,7 @@ impl<'a> DeployedApp<'a> {
         let running = Running::spawn(command(folder.path(), &["run"])).await;
         let nginx = Nginx::shipped(&tls, port.addr()).await;
 
-        // rustls needs a provider, which another test may have installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        idempotency_transport::tls::install_provider();
         let client = Client::builder()
             .tls_certs_only([
                 Certificate::from_pem(&std::fs::read(tls.certificate()).unwrap()).unwrap(),

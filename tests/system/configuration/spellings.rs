@@ -208,7 +208,7 @@ async fn as_envoy_reads(messages: &[String]) -> Vec<Value> {
             .ok()
     });
 
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    idempotency_transport::tls::install_provider();
     let client = reqwest::Client::builder()
         .no_proxy()
         .tls_certs_only([])

@@ -173,7 +173,7 @@ impl TlsFixture {
             let certificate = CertificateDer::from_pem_file(tls.certificate()).unwrap();
             roots.add(certificate).unwrap();
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = idempotency_transport::tls::provider();
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

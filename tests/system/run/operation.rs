@@ -24,8 +24,7 @@ fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
     roots
         .add(CertificateDer::from_pem_file(tls.certificate()).unwrap())
         .unwrap();
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(idempotency_transport::tls::provider());
     let mut config = builder
         .with_safe_default_protocol_versions()
         .unwrap()

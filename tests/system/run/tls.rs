@@ -30,8 +30,7 @@ fn presenting_under(
     versions: &[&'static SupportedProtocolVersion],
 ) -> Arc<ServerConfig> {
     let chain = vec![CertificateDer::from_pem_file(tls.certificate()).unwrap()];
-    let builder =
-        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(idempotency_transport::tls::provider());
     let builder = builder
         .with_protocol_versions(versions)
         .unwrap()

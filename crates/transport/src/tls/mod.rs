@@ -26,6 +26,10 @@ const MAX_KIB: usize = 64 * 1024;
 )]
 pub struct NoCaFound;
 
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but the alternative would add a large C library to each build"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

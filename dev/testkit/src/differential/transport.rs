@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -50,12 +50,17 @@ impl Connection {
     }
 }
 
+#[expect(deprecated, reason = "the tests need no post-quantum key exchange")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 /// A client that trusts the certificate, and presents it if it is asked for one.
 pub fn connector(tls: &Tls) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     roots.add(certificate(tls)).unwrap();
 
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
@@ -66,7 +71,7 @@ pub fn connector(tls: &Tls) -> TlsConnector {
 
 /// Starts a TLS server in front of a plain one.
 pub fn terminate_tls(tls: &Tls, plain: SocketAddr) -> Server {
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
