@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
+use idempotency_transport::tls::provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -48,11 +48,6 @@ impl Connection {
         let name = "shop.test".try_into().unwrap();
         copy_bidirectional(&mut client, &mut connector.connect(name, stream).await?).await
     }
-}
-
-#[expect(deprecated, reason = "the tests need no post-quantum key exchange")]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }
 
 /// A client that trusts the certificate, and presents it if it is asked for one.
