@@ -13,6 +13,8 @@ from redirects import markdown_stubs
 # The source of the small module that the examples with Redis contain.
 FRAMING = "crates/envoy-config/parts/framing.wat"
 
+NATIVE_MODULE_FOLDER = (r"SEARCH_PATH=dist\b", "SEARCH_PATH=native/linux-$(uname -m)")
+
 # What the examples say about the repository, and what holds in a release instead.
 RELOCATIONS = [
     (r"make (build|native) && ", ""),
@@ -21,10 +23,13 @@ RELOCATIONS = [
     (r"the project's root", "the release's root"),
     (r"\.\./dist/", "../../"),
     (r"\bdist/", ""),
-    (r"SEARCH_PATH=dist\b", "SEARCH_PATH=native/linux-$(uname -m)"),
+    NATIVE_MODULE_FOLDER,
     (r'"\$\(scripts/install-envoy\.sh\)"', "/path/to/envoy"),
     (r"(?<![\w./-])(?=(envoy|deploy)/)", "examples/"),
 ]
+
+# A path in a command or in backticks that a release has below examples/.
+EXAMPLE_PATH = r"(?<=[ `])(envoy|deploy)/[\w./-]*"
 
 
 def examples() -> Iterator[tuple[str, bytes]]:
@@ -58,10 +63,16 @@ def manual(shipped: Iterable[str]) -> Iterator[tuple[str, bytes]]:
         found = [name for name in (target, f"examples/{target}") if name in known]
         return f"[{text}]({posixpath.relpath(found[0], folder)}{anchor})" if found else text
 
+    def relocated(path: re.Match[str]) -> str:
+        in_archive = f"examples/{path[0]}"
+        return in_archive if posixpath.normpath(in_archive) in known else path[0]
+
     for name, data in pages.items():
         if name.endswith(".md"):
             relink = functools.partial(relinked, folder=posixpath.dirname(name))
-            data = re.sub(r"\[([^][]+)\]\(([\w./-]+)((?:#[^)]*)?)\)", relink, data.decode()).encode()
+            text = re.sub(r"\[([^][]+)\]\(([\w./-]+)((?:#[^)]*)?)\)", relink, data.decode())
+            text = re.sub(EXAMPLE_PATH, relocated, text)
+            data = re.sub(*NATIVE_MODULE_FOLDER, text).encode()
         yield name, data
 
 

@@ -1,5 +1,5 @@
-//! The pages that a release cites can still be found in the archive's manual. `make book` checks
-//! the same for the book.
+//! The archive's manual works without the repository, and has the pages that a release cites.
+//! `make book` checks the citations for the book.
 //!
 //! Messages and alerts of a release cite pages, which may have moved since. The release archive has
 //! a stub at each former address (`PAGE` or `PAGE#ANCHOR`), with links to the new address.
@@ -50,6 +50,36 @@ fn each_former_page_and_heading_links_to_its_new_place() {
             linked.contains(&locate(&docs, new.trim())),
             "{old} leads to {linked:?}"
         );
+    }
+}
+
+#[test]
+fn the_archive_has_each_file_that_a_guide_installs_or_copies() {
+    let archive = write_manual();
+    let guides = [
+        "deploy/envoy.md",
+        "deploy/envoy-gateway.md",
+        "deploy/istio.md",
+        "deploy/run.md",
+        "operate/restart.md",
+    ];
+
+    for guide in guides {
+        let text = read(archive.path().join("docs").join(guide));
+        let sources: Vec<&str> = text
+            .lines()
+            .filter(|line| line.starts_with("install ") || line.starts_with("cp "))
+            .flat_map(str::split_whitespace)
+            .filter(|word| word.contains("deploy/"))
+            .collect();
+
+        assert!(!sources.is_empty(), "{guide} installs no file");
+        for source in sources {
+            assert!(
+                archive.path().join(source).is_file(),
+                "{guide}: the archive has no {source}"
+            );
+        }
     }
 }
 
