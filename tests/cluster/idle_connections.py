@@ -18,6 +18,8 @@ class IdleConnections(Namespace):
     # The resource that the guide creates, and the place of the timeout in it.
     idle_policy = ""
     idle_timeout_path = ""
+    # The page with the patch for an existing resource, if that is not the guide.
+    idle_patch_page = None
 
     @contextlib.contextmanager
     def idle_timeout(self):
@@ -29,7 +31,7 @@ class IdleConnections(Namespace):
         removal = f'[ {{ "op": "remove", "path": "{self.idle_timeout_path}" }} ]'
         self.run(f"kubectl patch {self.idle_policy} --type json --patch-file /dev/stdin", removal)
         self.check_idle_payments("with a policy that lacks the timeout", is_safe=False)
-        self.run(self.service_step("add-idle-timeout"))
+        self.run(self.service_step("add-idle-timeout", self.idle_patch_page))
         self.check_idle_payments("with the guide's patch of that policy", is_safe=True)
 
         yield

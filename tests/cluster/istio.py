@@ -98,6 +98,7 @@ class Istio(Stale):
     metrics_port = 15090
     idle_policy = "destinationrule payments"
     idle_timeout_path = "/spec/trafficPolicy"
+    idle_patch_page = CHART_PAGE
 
     def follow_guide(self, values, pods):
         self.install(values, pods)

@@ -9,6 +9,8 @@ use crate::page::Page;
 
 const EXAMPLES: &str = "deploy/helm/envoy-idempotency/examples";
 const TARGETS: [&str; 4] = ["gateway", "sidecar", "waypoint", "envoy-gateway"];
+/// docs/reference/chart.md says why the other examples don't wait for the service.
+const WAITING_TARGETS: [&str; 2] = ["waypoint", "envoy-gateway"];
 
 #[test]
 fn the_guides_values_have_the_rule_for_payments_in_shadow_mode() {
@@ -27,6 +29,11 @@ fn the_guides_values_have_the_rule_for_payments_in_shadow_mode() {
     for target in TARGETS {
         let source = format!("{EXAMPLES}/payments-{target}.yaml");
         let values = parse_yaml(&read(&source));
+
+        let mut defaults = defaults.clone();
+        if WAITING_TARGETS.contains(&target) {
+            defaults["wait_for_service"] = json!("10s");
+        }
 
         assert_eq!(values["paths"], json!([prefix]), "{source}");
         assert_eq!(values["scope"], rule["scope"], "{source}");

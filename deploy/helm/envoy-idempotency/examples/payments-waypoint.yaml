@@ -19,5 +19,6 @@ filter:
     labels: [ method, path, key, { name: order, from: { body: /order_id } } ]
     fingerprint: { authority: host }
     failed_ttl: 7d
+    wait_for_service: 10s    # how long a payment waits for a service that is down. It needs `detached`
     mode: shadow
 verify: { secret: test-request, args: [ --distinct=/id ] }
