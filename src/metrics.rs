@@ -215,6 +215,9 @@ metrics! {
         Waited = "waited",
         /// Duplicates that waited until `wait_timeout`.
         WaitTimeouts = "wait_timeouts",
+        /// Requests that waited in vain under `wait_for_service`: they got 503 because the service
+        /// stayed down or paused, or their client left.
+        ServiceWaitFailures = "service_wait_failures",
         /// Events that are impossible in the state of their request.
         UnexpectedEvents = "unexpected_events",
         /// Calls to Envoy that failed.

@@ -35,6 +35,11 @@ pub enum Effect {
         protected: bool,
         body: HeldBody,
     },
+    /// Ask a cluster that was down whether it answers, and tell the [`super::ExchangeEnv`].
+    Probe {
+        cluster: Vec<u8>,
+        authority: String,
+    },
     /// Send this local reply to the client.
     Reply(LocalReply),
     /// Goes with the next [`Self::Reply`].

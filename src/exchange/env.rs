@@ -7,6 +7,7 @@ use super::Effect;
 use super::outages::Outages;
 use super::records::{QuotaFills, Records};
 use super::reservation::reserve_for;
+use super::service_route::LatestSuccesses;
 use super::shadow::ShadowTable;
 use crate::clock::{Timestamp, UnixTime};
 use crate::config::{BodyFrom, Config, Execution, RecordFormat, Rule, StoreConfig};
@@ -21,6 +22,7 @@ use crate::record::encryption::{OpenError, Protection};
 use crate::request::fingerprint::Fingerprint;
 use crate::request::key::StoreKey;
 use crate::request::scope::have_one_caller;
+use crate::response::outage::ProbeResult;
 
 #[derive(Debug)]
 pub struct ExchangeEnv {
@@ -51,6 +53,7 @@ pub struct ExchangeEnv {
     /// out the duplicates of a healthy service.
     pub(super) service_waiters: Rc<Budget>,
     pub(super) outages: Outages,
+    pub(super) latest_successes: LatestSuccesses,
     /// A body callback came while its request was held: `allow_on_headers_stop_iteration` is set.
     pub(super) has_seen_body: bool,
     /// Bytes that were compressed or inflated, until the worker has counted them as effort.
@@ -89,6 +92,7 @@ impl ExchangeEnv {
             waiters: Budget::new(u64::from(config.limits.waiters)),
             service_waiters: Budget::new(u64::from(config.limits.waiters / 2)),
             outages: Outages::default(),
+            latest_successes: LatestSuccesses::default(),
             has_seen_body: false,
             work_bytes: 0,
             unix_seconds: 0,
@@ -104,6 +108,10 @@ impl ExchangeEnv {
 
     pub(crate) fn quota_fills(&self, now: Timestamp) -> QuotaFills {
         self.records.fills(self.has_one_caller, now)
+    }
+
+    pub(crate) fn on_probe_result(&mut self, cluster: &[u8], result: ProbeResult, now: Timestamp) {
+        self.outages.on_probe_result(cluster, result, now);
     }
 
     /// Returns how close the worker is to refusing a detached execution.

@@ -10,7 +10,8 @@ use super::identify::{
     Identity, PartialIdentity, Unclaimed, count_ignored_key, identify, start_hasher, too_large,
 };
 use super::replying::Rejection;
-use super::request::{HeadersToStrip, Request, cluster_to_wait_for, needs_single_attempt};
+use super::request::{HeadersToStrip, Request, needs_single_attempt};
+use super::service_route::ServiceRoute;
 use super::shadow::Shadow;
 use super::{Body, Effect, State, StepContext, Target, Warning};
 use crate::clock::Timestamp;
@@ -227,7 +228,7 @@ impl Request {
             upload: is_upload.then(|| head.headers.number("content-length").unwrap_or(u64::MAX)),
             target: Target::for_request(&rule, config, head),
             has_single_attempt: needs_single_attempt(&rule, config, head),
-            cluster: cluster_to_wait_for(&rule, head),
+            route: ServiceRoute::for_request(&rule, head),
             service_wait: None,
             rule,
         }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use super::service_route::ServiceRoute;
 use super::{Effect, StepContext, Target};
 use crate::clock::Timestamp;
 use crate::config::{Config, Rule};
@@ -36,8 +37,8 @@ pub(super) struct Request {
     pub target: Option<Target>,
     /// If the request runs inline, as trailers can still make it, the router must not retry it.
     pub has_single_attempt: bool,
-    /// The cluster of its route, if the rule has `wait_for_service`.
-    pub cluster: Vec<u8>,
+    /// Empty unless the rule has `wait_for_service`.
+    pub route: ServiceRoute,
     /// Set once the request has waited for its service.
     pub service_wait: Option<ServiceWait>,
 }
@@ -49,17 +50,6 @@ pub(super) struct ServiceWait {
     pub first_claim: Timestamp,
     pub _service_slot: Reservation,
     pub _waiter_slot: Reservation,
-}
-
-/// Reads the route's cluster, unless the rule has no use for it, because that costs a call to Envoy.
-pub(super) fn cluster_to_wait_for(rule: &Rule, head: &RequestHead<'_>) -> Vec<u8> {
-    if rule.wait_for_service.is_zero() {
-        return Vec::new();
-    }
-
-    head.attributes
-        .attribute(&["xds", "cluster_name"])
-        .unwrap_or_default()
 }
 
 /// Whether a request that runs inline must forbid the router's retries, because a mark says that

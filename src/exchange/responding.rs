@@ -9,6 +9,7 @@ use crate::clock::Timestamp;
 use crate::config::Commit;
 use crate::http::headers::HeaderBlock;
 use crate::response::capture::{Capture, Purpose, ResponseHead};
+use crate::response::outage::MAINTENANCE_MODE;
 use crate::response::outcome::{
     ClosingFacts, Outcome, ResponseFacts, ResponseSource, response_source,
 };
@@ -71,7 +72,14 @@ impl Forwarded {
             ResponseSource::Upstream => {}
             // The route itself redirected.
             ResponseSource::NotSent if is_sent_elsewhere(&lease.rule, facts.status) => {}
-            ResponseSource::NotSent => return lease.end_with_local_reply(Outcome::NotSent, cx),
+            ResponseSource::NotSent => {
+                if facts.code_details == MAINTENANCE_MODE && lease.ran_before.is_none() {
+                    for (name, value) in cx.refusal_context.unsent_headers(&lease.client_key) {
+                        cx.push(Effect::SetResponseHeader(name, value.into_bytes()));
+                    }
+                }
+                return lease.end_with_local_reply(Outcome::NotSent, cx);
+            }
             ResponseSource::Failed(reason) => {
                 return lease.end_with_local_reply(Outcome::Failed(reason), cx);
             }

@@ -43,6 +43,8 @@ pub const ROUTE_HEADER: &str = "x-idempotency-execution-route";
 /// In a file of `envoy-snippet --into`: the ID of the request's route or route table, which the
 /// execution listener must know.
 pub const ROUTE_ID_HEADER: &str = "x-idempotency-execution-route-id";
+/// On a pinned route: the cluster that Envoy has chosen, to which the execution listener keeps.
+pub const ROUTE_CLUSTER_HEADER: &str = "x-idempotency-execution-cluster";
 /// Envoy's router adds it to every response of an upstream, and to none of its own.
 pub const SERVICE_TIME_HEADER: &str = "x-envoy-upstream-service-time";
 /// Selects the host of an `ORIGINAL_DST` cluster.

@@ -89,13 +89,13 @@ impl<'a> ResponseHead<'a> {
         &self,
         rule: &Rule,
         is_from_service: bool,
-        is_refusal_of_request: bool,
+        passes_on_refusal: bool,
     ) -> Option<GrpcHead> {
         if self.status != 200 {
             return None;
         }
 
-        let grpc_head = GrpcHead::new(self.headers?, rule, is_from_service, is_refusal_of_request);
+        let grpc_head = GrpcHead::new(self.headers?, rule, is_from_service, passes_on_refusal);
         Some(if self.is_from_execution_listener {
             grpc_head.through_listener()
         } else {
@@ -104,9 +104,9 @@ impl<'a> ResponseHead<'a> {
     }
 
     /// Returns the verdict of the HTTP status, and of the headers if they are the service's.
-    fn http_verdict(&self, rule: &Rule, is_from_service: bool) -> Verdict {
+    fn http_verdict(&self, rule: &Rule, is_from_service: bool, passes_on_refusal: bool) -> Verdict {
         if is_from_service && let Some(headers) = self.headers {
-            Verdict::from_service_response(rule, self.status, headers)
+            Verdict::from_service_response(rule, self.status, headers, passes_on_refusal)
         } else {
             Verdict::from_status(rule, self.status)
         }
@@ -132,10 +132,12 @@ impl Capture {
         let announced = head.announced_length();
         let hop = headers.and_then(|headers| HopReply::from_head(headers, status, end, request));
         let is_from_service = is_from_upstream && !hop.is_some_and(HopReply::is_refusal);
+        let passes_on_refusal = !hop.is_some_and(HopReply::is_refusal)
+            && headers.is_some_and(|headers| request.is_passing_on_refusal(headers));
 
         let is_grpc = headers.is_some_and(|headers| is_protected_grpc(rule, headers));
         let grpc_head = if is_grpc {
-            head.grpc_head(rule, is_from_service, hop.is_some())
+            head.grpc_head(rule, is_from_service, passes_on_refusal)
         } else {
             None
         };
@@ -143,7 +145,7 @@ impl Capture {
             // Any status may follow, so the response is captured.
             Verdict::from_grpc_status(StatusMeaning::Replay, Reason::Truncated, true)
         } else {
-            head.http_verdict(rule, is_from_service)
+            head.http_verdict(rule, is_from_service, passes_on_refusal)
         };
 
         let is_stream =

@@ -9,6 +9,7 @@ use percent_encoding::percent_decode;
 use super::intermediary::{
     MAX_ERROR_PREFIX_BYTES, is_envoy, is_never_processed, is_passed_on_by_envoy,
 };
+use super::request_checksums::REFUSED_REQUEST_HEADER;
 use super::verdict::Verdict;
 use crate::config::{Rule, StatusMeaning};
 use crate::encoding::digits::parse_decimal;
@@ -27,9 +28,8 @@ pub(super) struct GrpcHead {
     /// The lines in which the service speaks about its record. `None` if the response is not the
     /// service's, or the rule reads none.
     directives: Option<HeaderBlock>,
-    /// The response is another hop's refusal of this very request.
-    is_refusal_of_request: bool,
-    has_refusal_header: bool,
+    /// The head has the headers of a refusal that is about another call.
+    passes_on_refusal: bool,
     /// The header that names the server of the upstream.
     server_header: &'static str,
 }
@@ -104,15 +104,14 @@ impl GrpcHead {
         headers: &HeaderBlock,
         rule: &Rule,
         is_from_service: bool,
-        is_refusal_of_request: bool,
+        passes_on_refusal: bool,
     ) -> Self {
         let reads_directives =
             is_from_service && (rule.control.is_some() || rule.not_processed.is_some());
         Self {
             directives: reads_directives
                 .then(|| HeaderBlock::from_pairs(directive_lines(headers, rule))),
-            is_refusal_of_request,
-            has_refusal_header: headers.first(REFUSAL_HEADER).is_some(),
+            passes_on_refusal,
             server_header: "server",
         }
     }
@@ -146,7 +145,8 @@ impl GrpcHead {
                 Ending::TrailersOnly(_) | Ending::Missing(_) => None,
             };
             let lines = of_head.iter().chain(of_trailers.into_iter().flatten());
-            verdict.apply_service_headers(rule, &HeaderBlock::from_pairs(lines));
+            let lines = HeaderBlock::from_pairs(lines);
+            verdict.apply_service_headers(rule, &lines, self.passes_on_refusal(ending));
         }
 
         // An error may be a proxy's, unless both the rule and the service have it replayed.
@@ -191,11 +191,14 @@ impl GrpcHead {
 
     /// Whether the service has run, and passes on the refusal of a call of its own.
     fn passes_on_refusal(&self, ending: Ending<'_>) -> bool {
-        let ends_with_refusal = ending
-            .lines()
-            .is_some_and(|lines| lines.first(REFUSAL_HEADER).is_some());
+        // A filter's own answer is trailers-only, so separate trailers come from a handler.
+        let Ending::Trailers { trailers, .. } = ending else {
+            return self.passes_on_refusal;
+        };
 
-        (self.has_refusal_header || ends_with_refusal) && !self.is_refusal_of_request
+        self.passes_on_refusal
+            || trailers.first(REFUSAL_HEADER).is_some()
+            || trailers.first(REFUSED_REQUEST_HEADER).is_some()
     }
 
     /// Whether an `UNAVAILABLE` or `RESOURCE_EXHAUSTED` response proves that no handler ran: it is
@@ -227,14 +230,14 @@ impl GrpcHead {
 }
 
 /// Returns the lines in which the service speaks about its record: the headers that the rule's
-/// `control` and `not_processed` name. With the latter comes the refusal header, which voids it.
+/// `control` and `not_processed` name.
 fn directive_lines<'a>(
     lines: &'a HeaderBlock,
     rule: &'a Rule,
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
     let control = rule.control.as_ref().map(|control| control.header.as_str());
     let mark = rule.not_processed.as_ref().map(|mark| mark.header.as_str());
-    let names = [control, mark, mark.and(Some(REFUSAL_HEADER))];
+    let names = [control, mark];
 
     lines.iter().filter(move |(name, _)| {
         names

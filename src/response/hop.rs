@@ -2,7 +2,7 @@
 
 use super::grpc_status::code_of;
 use super::intermediary::may_be_encoded_error;
-use super::request_checksums::{RequestChecksums, SentTarget};
+use super::request_checksums::{REFUSED_REQUEST_HEADER, RequestChecksums, SentTarget};
 use crate::config::RefusalClass;
 use crate::http::grpc::Code;
 use crate::http::header_names::REFUSAL_HEADER;
@@ -23,6 +23,14 @@ pub(crate) struct SentRequest<'a> {
 }
 
 impl SentRequest<'_> {
+    /// Whether a response that the service has made passes on what a filter has answered to a request
+    /// of the service's own: a refusal, or the 503 of a pause or a failed wait.
+    pub(super) fn is_passing_on_refusal(self, headers: &HeaderBlock) -> bool {
+        // That 503 looks the same when a second filter on the way sends it for this very request.
+        headers.first(REFUSAL_HEADER).is_some()
+            || (headers.first(REFUSED_REQUEST_HEADER).is_some() && !self.is_refused_by(headers))
+    }
+
     /// Whether the headers of a refusal prove that it is about this request, and not about one that
     /// the service has sent.
     fn is_refused_by(self, refusal: &HeaderBlock) -> bool {

@@ -134,6 +134,19 @@ impl RefusalContext {
         }
     }
 
+    /// Returns the headers for Envoy's 503 of a request that was paused, or whose service is down.
+    /// If a handler passes that 503 on, they show a filter in front that its own request has run.
+    ///
+    /// [`REFUSAL_HEADER`] is not among them: some filters in front would block the request for it.
+    pub(crate) fn unsent_headers(&self, key: &IdempotencyKey) -> Vec<(&'static str, String)> {
+        let mut headers = vec![("retry-after", "1".to_owned())];
+        if let Some(checksums) = &self.checksums {
+            headers.push((REFUSED_KEY_HEADER, key.digits().as_str().to_owned()));
+            headers.push((REFUSED_REQUEST_HEADER, checksums.to_header_value()));
+        }
+        headers
+    }
+
     /// Gives refusals the gRPC form if `content_type` is that of gRPC. This is for a request whose
     /// headers can't be read as a whole, as `for_request` needs them.
     #[must_use]
@@ -171,6 +184,11 @@ impl RefusalContext {
         self.add_missing_cors(&mut reply);
         let fallback = fallback.map(|problem| Box::new(self.reply(&problem, config, Some(key))));
         Ok(LocalReply { fallback, ..reply })
+    }
+
+    pub(crate) fn with_cors(&self, mut reply: LocalReply) -> LocalReply {
+        self.add_missing_cors(&mut reply);
+        reply
     }
 
     /// Adds CORS headers to a response without its own: one that an operator stored to resolve a

@@ -74,7 +74,12 @@ impl Verdict {
 
     /// Classifies a response that, as far as its head shows, is the service's own.
     #[must_use]
-    pub fn from_service_response(rule: &Rule, status: u16, headers: &HeaderBlock) -> Self {
+    pub fn from_service_response(
+        rule: &Rule,
+        status: u16,
+        headers: &HeaderBlock,
+        passes_on_refusal: bool,
+    ) -> Self {
         let mut verdict = Self::from_status(rule, status);
         if status < 200 {
             return verdict;
@@ -83,12 +88,12 @@ impl Verdict {
         // The service has run, and passes on the refusal of a request of its own. That refusal's
         // status says nothing about what the service did before.
         let is_stored_success = status < 400 && verdict.meaning == StatusMeaning::Replay;
-        if headers.first(REFUSAL_HEADER).is_some() && !is_stored_success {
+        if passes_on_refusal && !is_stored_success {
             verdict.meaning = StatusMeaning::Failure;
             verdict.is_sent_elsewhere = false;
         }
 
-        verdict.apply_service_headers(rule, headers);
+        verdict.apply_service_headers(rule, headers, passes_on_refusal);
         // A proxy's route can add any header to the proxy's own errors.
         verdict.may_be_proxy_error |= status >= 400 && verdict.meaning != StatusMeaning::Replay;
         verdict
@@ -114,8 +119,15 @@ impl Verdict {
     }
 
     /// Applies what the service says with `not_processed` and `control`.
-    pub(super) fn apply_service_headers(&mut self, rule: &Rule, headers: &HeaderBlock) {
+    pub(super) fn apply_service_headers(
+        &mut self,
+        rule: &Rule,
+        headers: &HeaderBlock,
+        passes_on_refusal: bool,
+    ) {
+        // A refusal of this filter may also ask for the retry of a request that ran.
         if !self.is_success
+            && !passes_on_refusal
             && let Some(mark) = &rule.not_processed
             && says_not_processed(headers, mark)
         {
@@ -240,11 +252,9 @@ pub fn is_sent_elsewhere(rule: &Rule, status: u16) -> bool {
 
 /// Whether the response has the `not_processed` header, with the configured value in every line.
 ///
-/// Lines that contradict each other prove nothing. Nor does a refusal of this filter, for whichever
-/// key, because it may also ask for the retry of a request that ran.
+/// Lines that contradict each other prove nothing.
 fn says_not_processed(headers: &HeaderBlock, mark: &NotProcessed) -> bool {
     headers.first(&mark.header).is_some()
-        && headers.first(REFUSAL_HEADER).is_none()
         && headers
             .lines(&mark.header)
             .all(|line| trim_ows(line).1 == mark.value.as_bytes())

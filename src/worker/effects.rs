@@ -146,6 +146,7 @@ impl<H: Host> Io for Effects<'_, H> {
                 self.sent = self.sent.saturating_add(1);
                 self.services.host.wake();
             }
+            Effect::Probe { cluster, authority } => self.services.probes.submit(cluster, authority),
             Effect::Outbox { claim, write, .. } if self.is_needless_release(&claim, &write) => {}
             Effect::Outbox { claim, write, rule } => {
                 self.defer_write(claim, write, &rule);

@@ -7,6 +7,7 @@ use super::store::{Backend, Ticket};
 use super::{ExchangeId, Worker};
 use crate::clock::Timestamp;
 use crate::exchange::{Event, ExecutionAnswer};
+use crate::response::outage::ProbeResult;
 use crate::store::redis::{Answer, Eviction};
 
 impl<H: Host> Worker<H> {
@@ -21,6 +22,10 @@ impl<H: Host> Worker<H> {
     /// left. Wakes the worker for the rest.
     pub(super) fn continue_pump(&mut self, now: Timestamp) {
         self.continue_sweep(now);
+        while let Some(cluster) = self.services.probes.dispatch(&mut self.services.host) {
+            self.env
+                .on_probe_result(&cluster, ProbeResult::NotSent, now);
+        }
         self.deliver_answers(now);
 
         if std::mem::take(&mut self.services.is_flush_due) {

@@ -9,6 +9,7 @@ use super::effort::Effort;
 use super::executions::Executions;
 use super::host::{Host, HostError, StreamId};
 use super::lost_records::LOST;
+use super::probes::Probes;
 use super::store::{Backend, PendingOperation, Requester, Ticket, exchange_answer, write_answer};
 use super::ticker::Ticker;
 use super::warnings::Warnings;
@@ -41,6 +42,7 @@ pub struct Services<H: Host> {
     pub store: Backend<H::Table>,
     pub deferred: DeferredWrites,
     pub executions: Executions,
+    pub probes: Probes,
     pub ticker: Ticker,
     pub effort: Effort,
     /// The outbox may have due writes, or room for more of them.
@@ -76,6 +78,7 @@ impl<H: Host> Services<H> {
             store,
             deferred,
             executions: Executions::new(env.config.execute_cluster.as_deref()),
+            probes: Probes::default(),
             ticker,
             effort: Effort::default(),
             is_flush_due: false,

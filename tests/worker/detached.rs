@@ -109,7 +109,7 @@ impl Executions for Proxy {
 
     fn runs(&mut self) -> u32 {
         assert!(self.executions.is_empty(), "a request was forwarded inline");
-        self.host().callouts_sent
+        self.host().callouts_sent - self.host().probes_sent
     }
 }
 

@@ -27,7 +27,7 @@ pub fn control_header(data: &[u8]) {
     let rule = &config.rules[0];
     let headers = HeaderBlock::from_pairs(lines.iter().map(|line| ("c", *line)));
     for status in [103, 200, 307, 409, 500, 503] {
-        let verdict = Verdict::from_service_response(rule, status, &headers);
+        let verdict = Verdict::from_service_response(rule, status, &headers, false);
         if parsed.is_none() || status < 200 {
             let objection = (status >= 200).then_some(Objection::Malformed);
             assert_eq!(

@@ -7,7 +7,7 @@ use crate::exchange::target::ExecutionReport;
 use crate::exchange::{Effect, StepContext, Warning};
 use crate::record::Reason;
 use crate::response::capture::{Capture, Captured, Purpose, ResponseHead};
-use crate::response::outage::{listener_reports_outage, text_reports_outage};
+use crate::response::outage::Cause;
 use crate::response::outcome::{
     ExecutionFacts, Outcome, ResponseSource, UNKNOWN_ATTEMPTS, VIA_UPSTREAM, execution_source,
     grpc_callout_source, has_service_time,
@@ -89,21 +89,14 @@ pub(super) fn classify(
     (outcome, capture.finish())
 }
 
-pub(super) fn is_from_service(response: &ExecutionResponse<'_>, rule: &Rule) -> bool {
-    ExecutionReport::from_headers(rule, response.headers)
-        .is_some_and(|report| report.code_details == VIA_UPSTREAM)
-}
-
-/// Whether a request that was never sent has found its service down or paused.
-pub(super) fn is_outage(response: &ExecutionResponse<'_>, rule: &Rule) -> bool {
-    let Some(body) = &response.body else {
-        return false;
-    };
+/// Returns why a request that was never sent has found its service down or paused, if it has.
+pub(super) fn outage_cause(response: &ExecutionResponse<'_>, rule: &Rule) -> Option<Cause> {
+    let body = response.body.as_deref()?;
 
     if rule.is_direct {
-        text_reports_outage(response.headers, body)
+        Cause::from_text(response.headers, body)
     } else {
-        listener_reports_outage(response.headers, body)
+        Cause::from_listener_reply(response.headers, body)
     }
 }
 

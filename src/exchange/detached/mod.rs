@@ -15,7 +15,7 @@ mod stale_route;
 use std::time::Duration;
 
 pub use self::answer::{ExecutionAnswer, ExecutionResponse, NotDispatched};
-use self::classify::{classify, is_from_service, is_outage};
+use self::classify::{classify, outage_cause};
 pub use self::lines::execution_lines;
 use self::reply::{Classified, Dispatch, reply_for};
 pub use self::stale_route::PINNING_NAMESPACE;
@@ -26,6 +26,7 @@ use super::request::Request;
 use super::reservation::ExecutionMemory;
 use super::saving::restore_own_head;
 use super::service_wait::{Retry, WaitingForService};
+use super::target::ExecutionReport;
 use super::{Effect, HeldBody, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
@@ -78,12 +79,19 @@ impl Request {
         let has_waited = self.service_wait.is_some();
         // The release of a takeover leaves an abandoned record, and each try would take it over again.
         let may_wait = protected && claim.attempt == 1 && !self.rule.wait_for_service.is_zero();
-        let retry = may_wait.then(|| Box::new(Retry::new(&mut self, digests, cx)));
+        let mut retry = may_wait.then(|| Box::new(Retry::new(&mut self, digests, cx)));
 
         let Some(target) = self.target.take() else {
             cx.count(Counter::DetachedInline);
             return self.forward(claim, protected, asked_at, cx);
         };
+
+        if let Some(untried) = retry {
+            retry = match untried.wait_untried(cx) {
+                Ok(waiting) => return self.release_untried(claim, asked_at, waiting, cx),
+                Err(untried) => Some(untried),
+            };
+        }
 
         let body_bytes = self.held.bytes();
         let response_bytes = self.rule.max_response_body_bytes;
@@ -138,6 +146,22 @@ impl Request {
             memory,
             retry,
         }))
+    }
+
+    /// Releases the claim of a request that waits for its service without a try. The claim has
+    /// shown that there is nothing to replay.
+    fn release_untried(
+        self,
+        claim: ClaimRef,
+        asked_at: Timestamp,
+        waiting: Box<WaitingForService>,
+        cx: &mut StepContext<'_>,
+    ) -> State {
+        cx.note_execution_start(&claim);
+        cx.count(Counter::Detached);
+
+        let lease = Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at);
+        State::Saving(Box::new(lease.release_to_wait(waiting, cx)))
     }
 
     /// Releases the claim of a request for whose execution there is no memory, and refuses it.
@@ -224,14 +248,13 @@ impl Executing {
             dispatch,
             client_waits,
             memory,
-            retry,
+            mut retry,
             ..
         } = self;
         if !client_waits {
             cx.count(Counter::FinishedWithoutClient);
         }
 
-        let mut next_try = None;
         let (outcome, response, reply) = match answer {
             ExecutionAnswer::NotDispatched(why) => {
                 cx.push(Effect::Warn(Warning::for_failed_dispatch(why, &lease.rule)));
@@ -249,6 +272,9 @@ impl Executing {
                 } else {
                     Reason::Timeout
                 };
+                if let Some(retry) = &retry {
+                    retry.report(Outcome::Failed(reason), None, cx);
+                }
                 let reply = lease.refusal(Problem::NoAnswer { reason }, cx);
                 (Outcome::Failed(reason), None, reply)
             }
@@ -258,35 +284,41 @@ impl Executing {
                     classify(&mut lease, &answered, request_origin.as_deref(), cx);
                 let overall = lease.overall_outcome(outcome, response.is_some());
 
-                if let Some(retry) = retry {
-                    if is_from_service(&answered, &lease.rule) {
-                        cx.env.outages.mark_up(retry.cluster());
-                    } else if client_waits
-                        && overall == Outcome::NotSent
-                        && is_outage(&answered, &lease.rule)
-                    {
-                        next_try = retry.reserve(cx);
-                    }
+                let outage = if overall == Outcome::NotSent {
+                    outage_cause(&answered, &lease.rule)
+                } else {
+                    None
+                };
+
+                let mut will_wait = false;
+                if let Some(retry) = &mut retry {
+                    retry.report(overall, Some(answered.status()), cx);
+                    will_wait =
+                        client_waits && outage.is_some_and(|cause| retry.begin_wait(cause, cx));
                 }
 
+                let headers = answered.headers;
                 let classified = Classified {
                     response: answered,
                     outcome,
                     end: lease.terms.claim_end(&lease.rule, overall),
-                    will_wait: next_try.is_some(),
+                    will_wait,
+                    outage,
                 };
                 let reply = reply_for(classified, dispatch, &lease, cx);
+
+                if will_wait && let Some((retry, cause)) = retry.zip(outage) {
+                    let sent_host = ExecutionReport::sent_target(&lease.rule, headers)
+                        .and_then(|target| std::str::from_utf8(target.host).ok());
+                    let waiting = retry.wait(cause, sent_host, reply, cx);
+                    return State::Saving(Box::new(lease.release_to_wait(waiting, cx)));
+                }
                 (outcome, response, reply)
             }
         };
 
-        let saving = match next_try {
-            Some(retry) => lease.release_to_wait(WaitingForService::new(retry, reply, cx), cx),
-            None => {
-                let write = lease.send_final_write(outcome, response, cx);
-                write.deliver_detached(client_waits.then_some(reply), memory, cx)
-            }
-        };
+        let write = lease.send_final_write(outcome, response, cx);
+        let saving = write.deliver_detached(client_waits.then_some(reply), memory, cx);
         State::Saving(Box::new(saving))
     }
 }

@@ -9,6 +9,7 @@ use crate::exchange::{Effect, StepContext, Warning};
 use crate::http::header_names::{OUTCOME_HEADER, UNKNOWN_OUTCOME};
 use crate::metrics::Counter;
 use crate::record::Reason;
+use crate::response::outage::Cause;
 use crate::response::outcome::{ClaimEnd, Outcome};
 use crate::response::refusal::Problem;
 use crate::response::replay::{
@@ -35,6 +36,8 @@ pub(super) struct Classified<'a> {
     pub end: ClaimEnd,
     /// The request waits for its service, and gets the reply only if that wait fails.
     pub will_wait: bool,
+    /// Why the request was never sent, if its service is down or paused.
+    pub outage: Option<Cause>,
 }
 
 /// Builds the client's reply: the execution's response, or a refusal that explains why the client
@@ -50,6 +53,7 @@ pub(super) fn reply_for(
         outcome,
         end,
         will_wait,
+        outage,
     } = classified;
     let key = (&lease.client_key, &lease.claim.key);
     let report = ExecutionReport::from_headers(&lease.rule, response.headers);
@@ -86,6 +90,14 @@ pub(super) fn reply_for(
             }
             if lease.is_outcome_unknown(outcome, lease.terms) {
                 marks.push((OUTCOME_HEADER.as_bytes(), UNKNOWN_OUTCOME));
+            }
+
+            let may_wait = !lease.rule.wait_for_service.is_zero();
+            let unsent_headers = outage
+                .filter(|cause| may_wait || cause.is_pause())
+                .map(|_| cx.refusal_context.unsent_headers(&lease.client_key));
+            for (name, value) in unsent_headers.iter().flatten() {
+                marks.push((name.as_bytes(), value.as_bytes()));
             }
 
             let answer = match as_reply(response, &marks, &lease.rule) {

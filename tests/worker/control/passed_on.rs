@@ -4,10 +4,12 @@
 //! Such a refusal proves that nothing ran only if it refers to the same request that the outer
 //! filter forwarded.
 
+use idempotency::http::header_names::PAUSED_HEADER;
 use serde_json::{Value, json};
-use simulation::proxy::{Memory, Proxy, Request};
+use simulation::proxy::{Memory, Message, Proxy, Request};
 
 use super::{CONTROL, Setup, redis};
+use crate::detached::{ATTEMPTS, DETAILS, Kind};
 use crate::redis::Redis;
 use crate::{SECOND, configuration};
 
@@ -32,8 +34,52 @@ impl Refusal {
         store.pass(&mut inner, SECOND * 10);
         assert_eq!(inner.outcome(id), "503 store-unavailable");
 
+        Self::from_response(&inner.received[&id])
+    }
+
+    /// The inner filter answers `request` with Envoy's 503, which has these code `details`.
+    fn for_unsent(request: &Request, rule: &Value, details: &str) -> Self {
+        let settings = Kind::Listener.configuration(&json!({}), rule);
+        let mut inner = Proxy::new(&Memory::default(), &settings);
+
+        let id = inner.send(request);
+        let headers = [
+            (":status", "503"),
+            (DETAILS, details),
+            (ATTEMPTS, "0"),
+            (PAUSED_HEADER, "true"),
+        ];
+        inner.answer_callout(&headers, "it");
+        inner.pass(SECOND);
+        assert_eq!(inner.outcome(id), "503 it");
+
+        Self::from_response(&inner.received[&id])
+    }
+
+    /// The inner filter runs `request` inline, in Envoy's maintenance mode.
+    fn for_inline_maintenance(request: &Request) -> Self {
+        let mut inner = crate::proxy();
+
+        let id = inner.send(request);
+        inner.respond_as(id, ("maintenance_mode", None), 503);
+        Self::from_response(&inner.received[&id])
+    }
+
+    /// Each kind of 503 for a service that is paused or stays down.
+    fn for_each_outage(request: &Request) -> [(&'static str, Self); 4] {
+        let waits = json!({"wait_for_service": "500ms"});
+        let unsent = |rule: &Value, details: &str| Self::for_unsent(request, rule, details);
+
+        [
+            ("paused payments", unsent(&json!({}), "direct_response")),
+            ("maintenance mode", unsent(&json!({}), "maintenance_mode")),
+            ("a failed wait", unsent(&waits, "no_healthy_upstream")),
+            ("inline", Self::for_inline_maintenance(request)),
+        ]
+    }
+
+    fn from_response(response: &Message) -> Self {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-        let response = &inner.received[&id];
         let headers = response
             .lines
             .iter()
@@ -185,4 +231,30 @@ fn the_control_header_and_on_failure_decide_as_for_any_failure() {
         "runs",
         "on_failure",
     );
+}
+
+#[test]
+fn the_503_of_a_pause_is_a_failure_if_it_is_about_another_request() {
+    for request in [own_call(), Request::post("another", "b")] {
+        for (case, refusal) in Refusal::for_each_outage(&request) {
+            refusal.assert_retry(&json!({}), FAILED, case);
+        }
+    }
+}
+
+#[test]
+fn the_503_of_a_pause_releases_the_key_of_this_very_request() {
+    for (case, refusal) in Refusal::for_each_outage(&payment()) {
+        refusal.assert_retry(&json!({}), "runs", case);
+    }
+}
+
+/// Filters up to 0.10.0 send no checksums.
+#[test]
+fn the_503_of_a_pause_releases_the_key_without_checksums() {
+    for (case, refusal) in Refusal::for_each_outage(&own_call()) {
+        refusal
+            .without_header("x-idempotency-refused-request")
+            .assert_retry(&json!({}), "runs", case);
+    }
 }

@@ -551,7 +551,22 @@ impl World {
         }
 
         self.take_operations(worker, acting)?;
-        ids.into_iter().try_for_each(|id| self.look_at(id))
+        ids.into_iter().try_for_each(|id| self.look_at(id))?;
+        self.end_probe(worker)
+    }
+
+    /// A probe of the service is no step of the model, so it ends at once. The probes of some
+    /// workers fail, so that new requests wait there without a try.
+    fn end_probe(&mut self, worker: usize) -> Verdict {
+        let callouts = &self.proxy(worker).host().callouts;
+        let Some(probe) = callouts.iter().find(|callout| callout.is_probe()) else {
+            return Ok(());
+        };
+
+        let probe = probe.id;
+        let status = if worker % 3 == 1 { "503" } else { "405" };
+        let answer = Answer::new(&[(":status", status)], "");
+        self.call(worker, None, |proxy| proxy.end_callout(probe, Some(answer)))
     }
 
     /// Checks a request's progress.
@@ -661,7 +676,8 @@ impl World {
     pub fn try_again(&mut self, id: u32) -> Verdict {
         let may_wait = self.settings.waits_for_service;
         let stream = self.stream(id);
-        if !(may_wait && stream.was_never_sent && stream.is_open) {
+        let has_not_run = stream.was_never_sent || !stream.is_executed;
+        if !(may_wait && has_not_run && stream.is_open) {
             return broken(Broken::RanAgain, format!("{id} was tried again"));
         }
 

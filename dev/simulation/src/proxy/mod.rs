@@ -27,7 +27,7 @@ use idempotency::store::redis::{self, Operation};
 use idempotency::worker::host::{AnswerSize, CalloutId, Direction, PipeId, StreamId};
 use idempotency::worker::{self, ExchangeId, Ticket, Worker};
 
-pub use self::host::{Call, FakeHost};
+pub use self::host::{Call, Callout, FakeHost};
 pub use self::memory::Memory;
 pub use self::messages::{Answer, Message, Request, grpc_frame};
 use self::messages::{Piece, block};

@@ -20,6 +20,13 @@ pub struct Callout {
     pub until: Timestamp,
 }
 
+impl Callout {
+    /// Whether it asks if a service is up again.
+    pub fn is_probe(&self) -> bool {
+        self.lines.first("user-agent") == Some(b"envoy-idempotency-probe")
+    }
+}
+
 /// A byte stream that the worker opened.
 #[derive(Debug, Default)]
 pub struct Pipe {
@@ -60,13 +67,15 @@ impl FakeHost {
         self.callouts_sent += 1;
         let id = CalloutId(self.callouts_sent);
         let until = self.now().after(timeout);
-        self.callouts.push(Callout {
+        let callout = Callout {
             id,
             cluster: cluster.to_owned(),
             lines,
             body: body.to_vec(),
             until,
-        });
+        };
+        self.probes_sent += u32::from(callout.is_probe());
+        self.callouts.push(callout);
         Ok(id)
     }
 

@@ -25,7 +25,8 @@ use idempotency::worker::host::{
     StreamId, open_shared_table,
 };
 
-use self::callouts::{Callout, Pipe};
+pub use self::callouts::Callout;
+use self::callouts::Pipe;
 use self::headers::{assert_fits, without};
 use super::reader::{Chain, REPORT_QUEUE};
 use super::stream::{LOSES_DATA, Stream};
@@ -80,6 +81,8 @@ pub struct FakeHost {
     /// Pending callouts, oldest first.
     pub callouts: Vec<Callout>,
     pub callouts_sent: u32,
+    /// Those of the callouts that were probes of a service.
+    pub probes_sent: u32,
     pub pipes: BTreeMap<PipeId, Pipe>,
     /// The bytes that a pipe delivers.
     pub(super) arrived: Vec<u8>,

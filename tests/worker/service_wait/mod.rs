@@ -1,5 +1,9 @@
 //! `wait_for_service`: a detached request waits for a service that is down, and runs at most once.
 
+mod outages;
+mod pacing;
+mod shop;
+
 use std::time::Duration;
 
 use idempotency::http::header_names::PAUSED_HEADER;
@@ -8,24 +12,24 @@ use idempotency::store::StoreError;
 use idempotency::store::redis::Answer;
 use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
-use simulation::proxy::{Memory, Proxy, Request, carry_out};
+use simulation::proxy::{Memory, Proxy, carry_out};
 use simulation::reference::ReferenceStore;
 
 use crate::SECOND;
 use crate::detached::{ATTEMPTS, DETAILS, Executions, KINDS, Kind};
 
 const TICK: Duration = Duration::from_millis(25);
-/// Enough for one more try.
-const ONE_TRY: Duration = Duration::from_millis(300);
 const REFUSED: &str =
     "upstream_reset_before_response_started{remote_connection_failure|delayed_connect_error}";
 const REFUSED_TEXT: &str = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
+const RESET: &str = "upstream_reset_before_response_started{connection_termination}";
+const RESET_TEXT: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
 const OVERFLOW: &str = "upstream_reset_before_response_started{overflow}";
 const OVERFLOW_TEXT: &str =
     "upstream connect error or disconnect/reset before headers. reset reason: overflow";
 
 fn configuration(kind: Kind, top: &Value) -> Value {
-    let rule = json!({"wait_for_service": "4s", "respond_timeout": "6s", "in_flight": "wait", "scope": "shared"});
+    let rule = json!({"wait_for_service": "5s", "respond_timeout": "7s", "in_flight": "wait", "scope": "shared"});
     kind.configuration(top, &rule)
 }
 
@@ -33,7 +37,7 @@ fn proxy(kind: Kind) -> Proxy {
     Proxy::new(&Memory::default(), &configuration(kind, &json!({})))
 }
 
-/// Fails the connection of each execution that is under way.
+/// Fails the connection of each execution and probe that is under way.
 fn refuse_connections(proxy: &mut Proxy) {
     while let Some(callout) = proxy.host().callouts.first() {
         let mut headers = vec![(":status", "503")];
@@ -52,6 +56,17 @@ fn keep_service_down(proxy: &mut Proxy, time: Duration) {
     }
 }
 
+/// Answers the probes of a service that is up, until a request tries it or `time` has passed.
+fn answer_probes(proxy: &mut Proxy, time: Duration) {
+    for _ in 0..time.as_millis() / TICK.as_millis() {
+        match proxy.host().callouts.first() {
+            Some(callout) if callout.is_probe() => proxy.answer_callout(&[(":status", "405")], ""),
+            Some(_) => return,
+            None => proxy.pass(TICK),
+        }
+    }
+}
+
 #[test]
 fn a_request_waits_without_a_claim_and_runs_once_when_the_service_is_back() {
     for kind in KINDS {
@@ -63,15 +78,16 @@ fn a_request_waits_without_a_claim_and_runs_once_when_the_service_is_back() {
         assert_eq!(proxy.gauge(Gauge::InFlight), 0);
         assert_eq!(proxy.gauge(Gauge::WaitingForService), 1);
 
-        let failed_tries = proxy.runs();
-        proxy.pass(ONE_TRY);
+        assert_eq!(proxy.runs(), 1);
+        answer_probes(&mut proxy, 3 * SECOND);
         assert_eq!(proxy.host().callouts[0].body, b"amount=1");
         proxy.finish_execution("201", "paid");
         proxy.pass(5 * SECOND);
 
         assert_eq!(proxy.outcome(id), "201 paid");
         assert_eq!(proxy.retry("amount=1"), "replayed 201 paid");
-        assert_eq!(proxy.runs(), failed_tries + 1);
+        assert_eq!(proxy.runs(), 2);
+        assert_eq!(proxy.count(Counter::ServiceWaitFailures), 0);
         assert_eq!(proxy.count(Counter::Executed), 1);
         assert_eq!(proxy.count(Counter::ReleasedNotSent), 0);
         assert_eq!(proxy.count(Counter::ExecutionUnavailable), 0);
@@ -92,13 +108,16 @@ fn after_its_time_a_request_gets_the_same_answer_as_without_the_setting() {
 
         let mut proxy = proxy(kind);
         let id = proxy.post("k", "amount=1");
-        keep_service_down(&mut proxy, 4 * SECOND - TICK);
+        keep_service_down(&mut proxy, 5 * SECOND - TICK);
         assert_eq!(proxy.outcome(id), "held");
         keep_service_down(&mut proxy, 2 * TICK);
 
         assert!(proxy.outcome(id).starts_with("503 "));
         assert_eq!(proxy.outcome(id), impatient.outcome(refused_at_once));
+        assert_eq!(proxy.received[&id].line("retry-after"), Some("1"));
+        assert_eq!(proxy.runs(), 1);
         assert_eq!(proxy.count(Counter::ReleasedNotSent), 1);
+        assert_eq!(proxy.count(Counter::ServiceWaitFailures), 1);
         assert_eq!(
             proxy.count(Counter::ExecutionUnavailable),
             impatient.count(Counter::ExecutionUnavailable)
@@ -108,7 +127,6 @@ fn after_its_time_a_request_gets_the_same_answer_as_without_the_setting() {
 
 #[test]
 fn only_a_service_that_is_down_or_paused_gets_a_request_again() {
-    const RESET: &str = "upstream_reset_before_response_started{connection_termination}";
     let paused = Some((PAUSED_HEADER, "true"));
     let no_bytes = Some((ATTEMPTS, "bytes=0"));
 
@@ -145,48 +163,10 @@ fn only_a_service_that_is_down_or_paused_gets_a_request_again() {
 
         proxy.post("k", "amount=1");
         proxy.answer_callout(&headers, body);
-        proxy.pass(SECOND);
+        answer_probes(&mut proxy, 2 * SECOND);
 
         assert_eq!(proxy.runs(), sends, "{headers:?} {body}");
     }
-}
-
-#[test]
-fn one_request_for_each_cluster_tries_until_the_service_answers() {
-    let mut proxy = proxy(Kind::Listener);
-    for number in 0..100 {
-        let cluster = ["shop", "ledger"][number % 2];
-        proxy.send(
-            &Request::post(&format!("k{number}"), "b").attribute("xds/cluster_name", cluster),
-        );
-    }
-
-    keep_service_down(&mut proxy, 2 * SECOND);
-    assert_eq!(proxy.runs(), 100 + 2 * 8);
-
-    // One cluster answers. Its 49 other requests follow at once, and the other cluster's don't.
-    proxy.pass(ONE_TRY);
-    proxy.finish_execution("201", "paid");
-    refuse_connections(&mut proxy);
-    proxy.pass(TICK);
-    assert_eq!(proxy.host().callouts.len(), 49);
-}
-
-#[test]
-fn at_its_deadline_a_request_tries_a_slow_service_but_not_one_that_is_still_down() {
-    let mut slow = proxy(Kind::Listener);
-    let mut down = proxy(Kind::Listener);
-    for number in 0..100 {
-        slow.post(&format!("k{number}"), "b");
-        down.post(&format!("k{number}"), "b");
-    }
-
-    keep_service_down(&mut slow, 2 * SECOND);
-    slow.pass(3 * SECOND);
-    keep_service_down(&mut down, 5 * SECOND);
-
-    assert_eq!(slow.host().callouts.len(), 100);
-    assert_eq!((down.runs(), down.worker.exchanges()), (100 + 15, 0));
 }
 
 #[test]
@@ -203,9 +183,14 @@ fn nothing_runs_after_the_client_has_left_or_got_envoys_own_answer() {
             }
 
             end(&mut proxy, id);
-            keep_service_down(&mut proxy, SECOND);
+            refuse_connections(&mut proxy);
+            answer_probes(&mut proxy, 2 * SECOND);
 
             assert_eq!((proxy.runs(), proxy.worker.exchanges()), (1, 0));
+            assert_eq!(
+                proxy.count(Counter::ServiceWaitFailures),
+                u64::from(is_waiting)
+            );
         }
     }
 }
@@ -218,7 +203,7 @@ fn a_waiting_request_gets_the_response_of_a_retry_that_has_overtaken_it() {
     refuse_connections(&mut proxy);
 
     other_worker.post("k", "b");
-    proxy.pass(ONE_TRY);
+    answer_probes(&mut proxy, SECOND);
     other_worker.finish_execution("201", "paid");
     proxy.pass(SECOND);
 
@@ -264,9 +249,12 @@ fn a_rule_with_a_short_timeout_shortens_the_wait_that_it_inherits() {
 fn respond_timeout_counts_from_the_first_claim() {
     let mut proxy = proxy(Kind::Listener);
     let id = proxy.post("k", "b");
+    let first_claim = proxy.memory.now();
     keep_service_down(&mut proxy, 3 * SECOND);
+    answer_probes(&mut proxy, 2 * SECOND);
 
-    proxy.pass(3 * SECOND - TICK);
+    let waited = proxy.memory.now().since(first_claim);
+    proxy.pass(7 * SECOND - waited - TICK);
     assert_eq!(proxy.outcome(id), "held");
     proxy.pass(2 * TICK);
     assert_eq!(proxy.outcome(id), "504 in-flight");
@@ -304,7 +292,7 @@ fn the_next_claim_has_a_new_owner_and_its_failure_never_lets_the_request_run_unp
     let confirmation = carry_out(&mut store, &release.operation, proxy.memory.now());
     proxy.answer(release.ticket, confirmation);
 
-    proxy.pass(ONE_TRY);
+    answer_probes(&mut proxy, SECOND);
     let claim = proxy.next_request().unwrap();
     assert_ne!(claim.operation.owner(), release.operation.owner());
     proxy.answer(claim.ticket, Answer::NotSent);
