@@ -7,9 +7,11 @@ use crate::defaults::{LATE_EXECUTION, TIMEOUT};
 /// The limit of `execute_timeout`.
 pub const MAX_EXECUTE_TIMEOUT: Duration = Duration::from_hours(1);
 
-const MAX_WAIT_FOR_SERVICE: Duration = Duration::from_secs(20);
+/// Below Envoy's default timeout of 15 seconds, at which an inline filter in front would block each
+/// request that waits.
+const MAX_WAIT_FOR_SERVICE: Duration = Duration::from_secs(10);
 /// What `init` writes above `wait_for_service`.
-pub const WAIT_FOR_SERVICE_COMMENT: &str = "How long a request waits while your service restarts. Remove this if a load balancer needs a quick 503 to fail over.";
+pub const WAIT_FOR_SERVICE_COMMENT: &str = "How long a request waits while your service restarts. Raise this if your service starts slowly. Remove it if a load balancer needs a quick 503 to fail over.";
 
 /// The two options, as they were given.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

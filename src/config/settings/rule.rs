@@ -222,7 +222,7 @@ settings! {
         /// the service is sent again. It must be below `respond_timeout`, which includes this wait,
         /// and below `execute_timeout`. A rule whose own timeout is too short for the wait in `defaults`
         /// waits for two thirds of that timeout.
-        wait_for_service: Duration [Span("0s", "5m", "20s")] = "0s";
+        wait_for_service: Duration [Span("0s", "5m", "10s")] = "0s";
         /// What is stored with a claim, so that a failed or abandoned record [says which request it
         /// was](operate/resolve.md#labels). A completed record drops it.
         labels: Vec<Label> [LABELS] = [];

@@ -52,7 +52,7 @@ fn init_writes_a_rule_with_the_settings_for_payments() {
         execution: detached
         respond_timeout: 30s
         execute_timeout: 2m
-        wait_for_service: 20s
+        wait_for_service: 10s
         in_flight: wait
         wait_timeout: 30s
         on_abandoned: retain
