@@ -10,7 +10,7 @@ LIBRARY_TESTS := complexity config corpus deploy documents layers observability 
 FIRST_TESTS := $(LIBRARY_TESTS) guarantees released
 # Tests are chosen by their target or their module, never by their own names.
 # The tests in these modules wait for `make test-rest`: they need another program, or have a large size.
-WITH_OTHER_PROGRAM := postgres:: systemd::
+WITH_OTHER_PROGRAM := git:: postgres:: systemd::
 LARGE := large:: model::late:: model::search:: model::mistakes::
 LATER := $(WITH_OTHER_PROGRAM) $(LARGE)
 LIBRARY_TEST := $(CARGO_TEST) --quiet --no-fail-fast --lib $(addprefix --test ,$(LIBRARY_TESTS))

@@ -1,5 +1,5 @@
 //! Checks of the repository itself: the make targets name what is missing, no test is left out of
-//! the build, and the command's tests share code only through the test kit.
+//! the build, the command's tests share code only through the test kit, and git changes no file's bytes.
 
 #![allow(
     clippy::disallowed_names,
@@ -191,5 +191,115 @@ fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
         for to_root in ["crate::", &format!("\nuse {}", "super::".repeat(depth))] {
             assert!(!text.contains(to_root), "{path:?} imports another folder");
         }
+    }
+}
+
+mod git {
+    use super::*;
+
+    /// The project's files as a new repository sees them. That works in a copy without `.git` too,
+    /// and includes the fixtures that are not yet committed.
+    struct Repository {
+        folder: tempfile::TempDir,
+    }
+
+    impl Repository {
+        fn new() -> Self {
+            let repository = Self {
+                folder: tempfile::tempdir().unwrap(),
+            };
+            repository.git(&["init"]);
+            repository
+        }
+
+        /// Runs git without the settings of the user and the system, and returns its output.
+        fn git(&self, arguments: &[&str]) -> String {
+            let mut git = Command::new("git");
+            git.args(arguments)
+                .current_dir(project(""))
+                .env_clear()
+                .env("PATH", std::env::var_os("PATH").unwrap())
+                .env("GIT_CONFIG_NOSYSTEM", "1")
+                .env("GIT_ATTR_NOSYSTEM", "1")
+                .env("GIT_DIR", self.folder.path())
+                .env("GIT_WORK_TREE", ".");
+            testkit::process::run(&mut git)
+        }
+
+        /// Lists the files that are not ignored.
+        fn files(&self) -> Vec<File> {
+            let list = self.git(&["ls-files", "--others", "--exclude-standard", "--eol", "-z"]);
+            list.split_terminator('\0').map(File::parse).collect()
+        }
+    }
+
+    struct File {
+        path: String,
+        /// Git's word for the line ends in the file, such as `lf`, `crlf` or `mixed`.
+        line_ends: String,
+        /// The attributes that convert its line ends, such as `-text`.
+        attributes: String,
+    }
+
+    impl File {
+        /// Parses `i/ w/LINE_ENDS attr/ATTRIBUTES`, a tab, and the path.
+        fn parse(row: &str) -> Self {
+            let (columns, path) = row.split_once('\t').unwrap();
+            let (_, columns) = columns.split_once("w/").unwrap();
+            let (line_ends, attributes) = columns.split_once("attr/").unwrap();
+
+            Self {
+                path: path.to_owned(),
+                line_ends: line_ends.trim().to_owned(),
+                attributes: attributes.trim().to_owned(),
+            }
+        }
+
+        /// Whether it is in a folder such as `released/0.9.0/`, wherever that is.
+        fn is_released_fixture(&self) -> bool {
+            self.path
+                .split_once("/released/")
+                .is_some_and(|(_, rest)| rest.starts_with(char::is_numeric) && rest.contains('/'))
+        }
+
+        /// Whether a CR in it would be data, which a commit must keep.
+        fn is_raw_data(&self) -> bool {
+            self.is_released_fixture()
+                || self.path.starts_with("fuzz/corpus/")
+                || ["crlf", "mixed"].contains(&self.line_ends.as_str())
+        }
+    }
+
+    fn assert_none(problem: &str, files: &[File]) {
+        let examples: Vec<_> = files.iter().take(10).map(|file| &file.path).collect();
+        assert!(
+            files.is_empty(),
+            ".gitattributes: {problem} {} files, such as {examples:#?}",
+            files.len()
+        );
+    }
+
+    #[test]
+    fn released_fixtures_and_the_corpus_are_never_converted() {
+        let mut files = Repository::new().files();
+        // There are more than 400 fixtures, so fewer would mean that the search is broken.
+        let fixtures = files.iter().filter(|file| file.is_released_fixture());
+        assert!(fixtures.count() > 400);
+
+        files.retain(|file| file.is_raw_data() && file.attributes != "-text");
+
+        assert_none("`-text` is missing for", &files);
+    }
+
+    /// Other bytes matter too: the store service knows the Lua scripts by their digests, the command
+    /// embeds templates, and a shell can't run a script with CRLF.
+    #[test]
+    fn a_checkout_with_autocrlf_changes_no_file() {
+        let mut files = Repository::new().files();
+        assert!(files.iter().any(|file| file.path.ends_with(".lua")));
+
+        files.retain(|file| file.attributes != "-text" && !file.attributes.ends_with("eol=lf"));
+
+        assert_none("`eol=lf` or `-text` is missing for", &files);
     }
 }
