@@ -56,3 +56,4 @@ build 0.6.0 b21d8b09757a1536e7b528f9ac1aa4d6976a4f00 optimized --package envoy-i
 build 0.7.0 f88a1229e62f375b55be0b476ddb5f8eda0d6dbd optimized --package envoy-idempotency --package idempotency-cli
 build 0.8.0 a860ca5f598e44bb4bc65b9a9b2679cb7df16eaf wasm --package envoy-idempotency --package idempotency-cli
 build 0.9.0 73bc0e37ad51f0c4b8ab800a23d695845337539f wasm --package envoy-idempotency --package idempotency-cli
+build 0.10.0 93c7b609a1beca9cb75b35668c25995c718854c0 wasm --package envoy-idempotency --package idempotency-cli

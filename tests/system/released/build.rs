@@ -9,8 +9,8 @@ use testkit::{
     Envoy, FakeService, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text, unique_key,
 };
 
-pub const VERSIONS: [&str; 9] = [
-    "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0",
+pub const VERSIONS: [&str; 10] = [
+    "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0",
 ];
 /// The values of the environment variables that [`sealing`] names.
 pub const SECRETS: [(&str, &str); 2] = [

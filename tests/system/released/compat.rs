@@ -25,7 +25,7 @@ mod trailers;
 /// The releases that know neither compact records nor trailers.
 const BEFORE_0_3_0: [&str; 2] = ["0.1.0", "0.2.0"];
 /// The modules that share a database with today's.
-const ON_A_DATABASE: [build::Build; 7] = [
+const ON_A_DATABASE: [build::Build; 8] = [
     build::Build::Released("0.3.0"),
     build::Build::Released("0.4.0"),
     build::Build::Released("0.5.0"),
@@ -33,4 +33,5 @@ const ON_A_DATABASE: [build::Build; 7] = [
     build::Build::Released("0.7.0"),
     build::Build::Released("0.8.0"),
     build::Build::Released("0.9.0"),
+    build::Build::Released("0.10.0"),
 ];

@@ -225,6 +225,11 @@ async fn the_file_of_0_9_0_is_read_as_in_that_release() {
     assert_file_opens("0.9.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_0_10_0_is_read_as_in_that_release() {
+    assert_file_opens("0.10.0").await;
+}
+
 async fn assert_file_opens(version: &'static str) {
     const FILE: &str = "records.db";
     let record = async |build| {
@@ -277,6 +282,11 @@ mod postgres {
         assert_dump_opens("0.9.0").await;
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_dump_of_0_10_0_is_read_as_in_that_release() {
+        assert_dump_opens("0.10.0").await;
+    }
+
     async fn assert_dump_opens(version: &'static str) {
         let record = async |build| {
             let server = Postgres::start();
@@ -297,5 +307,74 @@ mod postgres {
                 .await
         };
         assert!(assert_kept(version, "postgres-read", &[], observe).await > TOO_FEW_FACTS);
+    }
+
+    /// Since 0.10.0, the row of a released key has a negative expiry. `postgres.sql` lacks that row,
+    /// because it is swept within a second. The store's probe leaves such a row too.
+    const HAS_RELEASED_ROW: &str =
+        "EXISTS (SELECT FROM idempotency_v1.records WHERE expires < 0 AND key <> 'probe')";
+    /// Makes each `DELETE` skip its rows.
+    const STOP_SWEEPS: &str = "
+        CREATE FUNCTION keep_row() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TRIGGER keep_rows BEFORE DELETE ON idempotency_v1.records FOR EACH ROW EXECUTE FUNCTION keep_row()";
+    const ALLOW_SWEEPS: &str = "DROP FUNCTION keep_row CASCADE";
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_key_that_0_10_0_released_runs_once_more_or_is_swept() {
+        let record = async |build| dump_with_released_key("0.10.0", build).await;
+        let dump = read(fixture_file("0.10.0", "released-key.sql", record).await);
+
+        assert_released_key_runs_once("0.10.0", &dump).await;
+        assert_released_key_is_swept("0.10.0", &dump).await;
+    }
+
+    async fn dump_with_released_key(version: &'static str, build: Build) -> Vec<u8> {
+        let server = Postgres::start();
+        let service = FakeService::start().await;
+        service.respond("/released", Reply::status(503));
+        let setup = LegacySetup::new(version, &server.url()).await;
+        let (mut run, addr) = setup.run(build, &service).await;
+
+        server.sql(STOP_SWEEPS);
+        send(addr, &request("released")).await;
+        server.wait_for(HAS_RELEASED_ROW);
+        serving::stop(&mut run.process, "run", &mut Facts::new()).await;
+
+        server.sql(ALLOW_SWEEPS);
+        server.dump().into_bytes()
+    }
+
+    fn restore_released_key(dump: &str) -> Postgres {
+        let server = Postgres::start();
+        server.restore(dump);
+        assert_eq!(server.sql(&format!("SELECT {HAS_RELEASED_ROW}")), "t");
+        server
+    }
+
+    async fn assert_released_key_runs_once(version: &'static str, dump: &str) {
+        let server = restore_released_key(dump);
+        server.sql(STOP_SWEEPS);
+        let service = FakeService::start().await;
+        let setup = LegacySetup::new(version, &server.url()).await;
+        let (_run, addr) = setup.run(Build::Today, &service).await;
+
+        eventually("a retry is replayed", async || {
+            send(addr, &request("released")).await.is_replay()
+        })
+        .await;
+
+        assert_eq!(service.executions_of("released"), 1);
+        // Nothing was swept, so the new record has replaced that very row.
+        assert_eq!(server.sql(&format!("SELECT {HAS_RELEASED_ROW}")), "f");
+    }
+
+    async fn assert_released_key_is_swept(version: &'static str, dump: &str) {
+        let server = restore_released_key(dump);
+        let service = FakeService::start().await;
+        let setup = LegacySetup::new(version, &server.url()).await;
+
+        let _run = setup.run(Build::Today, &service).await;
+
+        server.wait_for(&format!("NOT {HAS_RELEASED_ROW}"));
     }
 }

@@ -75,6 +75,11 @@ async fn the_embedded_table_of_0_9_0_survives_the_swap() {
     assert_table_survives_the_swap("0.9.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_embedded_table_of_0_10_0_survives_the_swap() {
+    assert_table_survives_the_swap("0.10.0").await;
+}
+
 /// Starts Envoy with the release, lets it write records, and swaps to today's module.
 async fn assert_table_survives_the_swap(version: &'static str) {
     // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's usual timeout.
@@ -272,6 +277,9 @@ async fn assert_files_without_redis_work(service: &FakeService) {
         ("0.9.0", "envoy/embedded.yaml"),
         ("0.9.0", "envoy/least-privilege.yaml"),
         ("0.9.0", "envoy/detached.yaml"),
+        ("0.10.0", "envoy/embedded.yaml"),
+        ("0.10.0", "envoy/least-privilege.yaml"),
+        ("0.10.0", "envoy/detached.yaml"),
     ] {
         println!("{file} of {version}");
         let bootstrap = Build::Released(version).bootstrap(file, Build::Today, service);

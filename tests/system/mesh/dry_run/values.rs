@@ -69,6 +69,11 @@ fn the_values_of_0_9_0_give_a_valid_filter_with_the_same_rules() {
     assert_released_values_hold("0.9.0");
 }
 
+#[test]
+fn the_values_of_0_10_0_give_a_valid_filter_with_the_same_rules() {
+    assert_released_values_hold("0.10.0");
+}
+
 /// Each line of the fixture has a target and its values as of that release: the chart's defaults
 /// together with the target's example.
 fn assert_released_values_hold(version: &str) {
