@@ -289,6 +289,22 @@ groups:
       description: '{{ $value | printf "%.0f" }} requests of the last 5 minutes were refused 503 execution-unavailable. Nothing ran.'
       runbook_url: docs/runbooks/execution-unavailable.md
 
+  - alert: IdempotencyServiceStaysUnavailable
+    # Waits fail now, and also failed at least 7 minutes ago, so one restart of up to 4 minutes doesn't page. A quiet shop
+    # has hours between two payments. So the alert looks further back if at least half of the recent payments have failed.
+    expr: |
+      increase(idempotency_service_wait_failures[3m]) > 0
+      and (
+        increase(idempotency_service_wait_failures[15m] offset 7m) > 0
+        or increase(idempotency_service_wait_failures[6h] offset 7m) > 0
+          and 2 * increase(idempotency_service_wait_failures[15m]) >= increase(idempotency_executed[15m])
+      )
+    labels: { severity: critical }
+    annotations:
+      summary: 'Requests keep waiting in vain for the service behind {{ $labels.instance }}'
+      description: '{{ $value | printf "%.0f" }} requests of the last 3 minutes waited for the service without success. They did not run. The service is down, or nobody has ended a pause.'
+      runbook_url: docs/runbooks/service-unavailable.md
+
   - alert: IdempotencyBodyNotReadable
     expr: increase(idempotency_headers_stop_iteration_missing[5m]) > 0
     labels: { severity: critical }

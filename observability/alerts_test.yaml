@@ -638,6 +638,72 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyExecutionUnavailable",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+# Nobody ends a pause that begins after 20 minutes.
+- name: IdempotencyServiceStaysUnavailable fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_service_wait_failures{job="envoy",instance="a"}', values: '0x20 30+30x39' }
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+30x60' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyServiceStaysUnavailable",alertstate="firing"}) or vector(0)
+    eval_time: 28m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+  - expr: count(ALERTS{alertname="IdempotencyServiceStaysUnavailable",alertstate="firing"}) or vector(0)
+    eval_time: 60m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+# Another service behind the same Envoy takes most payments.
+- name: IdempotencyServiceStaysUnavailable fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_service_wait_failures{job="envoy",instance="a"}', values: '0x20 1+1x39' }
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+600x60' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyServiceStaysUnavailable",alertstate="firing"}) or vector(0)
+    eval_time: 28m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+  - expr: count(ALERTS{alertname="IdempotencyServiceStaysUnavailable",alertstate="firing"}) or vector(0)
+    eval_time: 60m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+# A quiet shop has a payment every two hours. The second one that fails fires the alert.
+- name: IdempotencyServiceStaysUnavailable fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_service_wait_failures{job="envoy",instance="a"}', values: '0x20 1x119 2x10' }
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0x20 1x119 2x10' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyServiceStaysUnavailable",alertstate="firing"}) or vector(0)
+    eval_time: 141m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+# One restart takes four minutes.
+- name: IdempotencyServiceStaysUnavailable stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_service_wait_failures{job="envoy",instance="a"}', values: '0x20 30+30x3 120x40' }
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+30x64' }
+  promql_expr_test:
+  - expr: count(count_over_time(ALERTS{alertname="IdempotencyServiceStaysUnavailable"}[60m])) or vector(0)
+    eval_time: 60m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+# In a quiet shop, one payment and its retries meet a slow restart.
+- name: IdempotencyServiceStaysUnavailable stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_service_wait_failures{job="envoy",instance="a"}', values: '0x20 1 2 3x40' }
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0x20 1 2 3x40' }
+  promql_expr_test:
+  - expr: count(count_over_time(ALERTS{alertname="IdempotencyServiceStaysUnavailable"}[60m])) or vector(0)
+    eval_time: 60m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+# Two slow restarts are an hour apart.
+- name: IdempotencyServiceStaysUnavailable stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_service_wait_failures{job="envoy",instance="a"}', values: '0x20 30 60x59 90 120x20' }
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+30x103' }
+  promql_expr_test:
+  - expr: count(count_over_time(ALERTS{alertname="IdempotencyServiceStaysUnavailable"}[100m])) or vector(0)
+    eval_time: 100m
+    exp_samples: [ { labels: '{}', value: 0 } ]
 - name: IdempotencyBodyNotReadable fires
   interval: 1m
   input_series:
