@@ -1,7 +1,8 @@
 //! Gives a cluster a pause route in the execution listeners, if the route catches all its payments.
 //!
 //! Without the route, `restart-service` falls back to maintenance mode. With a route that misses
-//! some payments, it would restart the service under them. So any doubt means no route.
+//! some payments, it would restart the service under them. So any doubt means no route. The same
+//! holds for the route's promise that a circuit breaker counts the cluster's running payments.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -15,6 +16,10 @@ use idempotency_model::paths::route_table;
 
 use crate::detachment::{Detachment, Inputs, may_take_any_route};
 use crate::pinning::{HOSTS, ROUTES, cluster_names};
+use crate::resources::breakers;
+
+/// An unknown extension in these fields of a cluster may take time to choose a host.
+const HOST_CHOOSERS: [&str; 2] = ["cluster_type", "load_balancing_policy"];
 
 /// The clusters that get no pause route, collected over all protected connection managers.
 #[derive(Default)]
@@ -22,6 +27,8 @@ pub struct PausePlan {
     excluded_clusters: HashSet<String>,
     /// Whether the file doesn't show where some payments go.
     excludes_all: bool,
+    /// The clusters with payments that their circuit breaker for priority HIGH may miss.
+    uncounted_clusters: HashSet<String>,
 }
 
 impl PausePlan {
@@ -39,6 +46,8 @@ impl PausePlan {
         let escaping_rules = RuleSet::filtered(config, escapes_pause);
         let all_rules = RuleSet::new(config);
         let takes_any_route = may_take_any_route(&detachment.hop);
+        let separable = breakers::separable_clusters(inputs.manifest);
+        let may_wait_uncounted = may_wait_before_breaker(detachment);
 
         route_table::walk(table, config, |visited| {
             let Some(action) = visited.route().action() else {
@@ -57,6 +66,12 @@ impl PausePlan {
             if !is_pinned || (has_escaping_rule && is_covered_by(&escaping_rules)) {
                 self.excluded_clusters
                     .extend(action.clusters().map(str::to_owned));
+            }
+
+            for cluster in action.clusters() {
+                if may_wait_uncounted || !separable.contains(cluster) {
+                    self.uncounted_clusters.insert(cluster.to_owned());
+                }
             }
         });
     }
@@ -84,6 +99,7 @@ impl PausePlan {
                     cluster,
                     requests: PausedRequests::ByClusterHeader,
                     has_body,
+                    is_counted: !self.uncounted_clusters.contains(cluster),
                 };
                 host.insert(ROUTES, index, Part::parse(&route.to_string())?);
             }
@@ -111,4 +127,16 @@ impl PausePlan {
             }
         }
     }
+}
+
+/// Whether a payment may wait after it has passed the pause route, and before a circuit breaker
+/// counts it. Any filter between the idempotency filter and the router may hold it.
+fn may_wait_before_breaker(detachment: &Detachment<'_>) -> bool {
+    let filters = &detachment.hop.filters_behind;
+    let vouches = &detachment.used_vouches;
+
+    filters.iter().any(|filter| !filter.is_router())
+        || vouches
+            .iter()
+            .any(|name| HOST_CHOOSERS.contains(&name.as_str()))
 }

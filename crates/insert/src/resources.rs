@@ -1,6 +1,6 @@
 //! Adds the listeners and the clusters of the executions and of the store.
 
-mod breakers;
+pub mod breakers;
 mod overload;
 pub mod runtime;
 

@@ -17,6 +17,9 @@ pub struct PauseRoute<'a> {
     pub cluster: &'a str,
     pub requests: PausedRequests,
     pub has_body: bool,
+    /// Whether the cluster's circuit breaker for priority HIGH counts each payment that has passed
+    /// this route, until its end. `restart-service` then waits only for that count.
+    pub is_counted: bool,
 }
 
 /// How a [`PauseRoute`] recognises the requests for its cluster.

@@ -77,6 +77,8 @@ impl Route {
             cluster,
             requests,
             has_body: true,
+            // With only one service, the execution listener's own gauge is the count.
+            is_counted: false,
         })
     }
 }

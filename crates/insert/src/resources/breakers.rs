@@ -21,9 +21,10 @@ use crate::routes::TABLE;
 use crate::warnings::Harm;
 
 const BREAKERS: &str = "circuit_breakers";
-/// The filter's `limits.detached_bytes` is the real limit.
+/// The filter's `limits.detached_bytes` is the real limit. `restart-service` reads the gauges of
+/// `track_remaining`.
 const THRESHOLD: &str = "{ priority: HIGH, max_connections: 100000, max_pending_requests: 100000, \
-                         max_requests: 100000 }";
+                         max_requests: 100000, track_remaining: true }";
 
 /// Gives the pinned routes `priority: HIGH` where their cluster leaves that to us, and raises its
 /// threshold. Warns where detached requests stay under Envoy's default breakers.
@@ -46,29 +47,36 @@ pub fn separate(
         }
     }
 
-    let taken = clusters_at_high_priority(manifest);
-    let mut raised = HashSet::new();
+    let separable = separable_clusters(manifest);
     for cluster in clusters_of(manifest, &mut pinned) {
-        if has_breakers(cluster) || runtime::sets_breakers(manifest, cluster.name()) {
-            continue;
-        }
-
-        if taken.contains(cluster.name()) || !is_in_bootstrap(&cluster.path) {
-            warn_of_default_breakers(cluster, notices);
-        } else {
+        if separable.contains(cluster.name()) {
             raise(cluster, root, notices)?;
-            raised.insert(cluster.name());
+        } else if !has_users_limits(manifest, cluster) {
+            warn_of_default_breakers(cluster, notices);
         }
     }
 
     let high = Part::parse("HIGH")?;
     for action in pinned {
         // A pinned route has at most one cluster, also if that is a weighted one.
-        if matches!(&cluster_names(action)[..], [name] if raised.contains(name.as_str())) {
+        if matches!(&cluster_names(action)[..], [name] if separable.contains(name.as_str())) {
             action.set("priority", high.clone());
         }
     }
     Ok(())
+}
+
+/// Returns the clusters whose pinned routes get `priority: HIGH` from [`separate`].
+pub fn separable_clusters(manifest: &Manifest) -> HashSet<&str> {
+    let taken = clusters_at_high_priority(manifest);
+
+    manifest
+        .clusters
+        .iter()
+        .filter(|cluster| is_in_bootstrap(&cluster.path) && !has_users_limits(manifest, cluster))
+        .map(NodeAtPath::name)
+        .filter(|name| !taken.contains(name))
+        .collect()
 }
 
 fn raise(cluster: &NodeAtPath, root: &mut Part, notices: &mut Notices) -> Result<(), EditError> {
@@ -111,6 +119,10 @@ fn warn_of_default_breakers(cluster: &NodeAtPath, notices: &mut Notices) {
 
     let name = Some(cluster.name());
     notices.warnings.add_about(Harm::Failures, warning, name);
+}
+
+fn has_users_limits(manifest: &Manifest, cluster: &NodeAtPath) -> bool {
+    has_breakers(cluster) || runtime::sets_breakers(manifest, cluster.name())
 }
 
 /// A cluster that is made of others has their breakers.

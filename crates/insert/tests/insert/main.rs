@@ -13,6 +13,7 @@ mod fallback;
 mod guard;
 mod harness;
 mod metrics;
+mod pause;
 mod pinning;
 mod retries;
 mod spellings;
