@@ -25,7 +25,7 @@ Exits with 2 after a wrong option, with the status of a failed COMMAND, and with
 
 MAINTENANCE_KEY=upstream.maintenance_mode
 PAYMENTS_KEY=idempotency.pause
-GAUGES='/stats?filter=in_flight$|rq_active$|rq_pending_active$'
+GAUGES='/stats?filter=in_flight$|rq_active$|rq_pending_active$|rq_retry$|high.remaining_'
 OUTCOMES='/stats?filter=idempotency.(retained|released|outbox_dropped)'
 POLL_SECONDS=0.5
 # How long to wait for requests that hold no claim, such as payments in shadow mode. A WebSocket would never end.
@@ -49,9 +49,12 @@ has_run_command=false
 paused=()
 paused_at=0
 locks=()
-# By the index of each Envoy: the runtime keys that pause it, one in each line, and its counters from before the pause.
+# By the index of each Envoy: the runtime keys that pause it, and the clusters whose payments it counts separately, one
+# in each line; its counters from before the pause; and its GAUGES at the last look.
 pause_keys=()
+counted_clusters=()
 outcomes_before=()
+last_gauges=()
 
 say() { echo "restart-service: $*" >&2; }
 
@@ -182,8 +185,9 @@ paused_clusters() {
     sed -nE "s/^($MAINTENANCE_KEY|$PAYMENTS_KEY)\.//p" <<<"$keys" | sort -u
 }
 
-# Prints what an Envoy's active routes name, in lines of "cluster NAME" and "runtime_key KEY". The line "any_cluster"
-# means that a header or a plugin chooses. The dump can hold secrets, so nothing else of it leaves this function.
+# Prints what an Envoy's active routes name, in lines of "cluster NAME", "counted_cluster NAME" and "runtime_key KEY". The
+# line "any_cluster" means that a header or a plugin chooses. The dump can hold secrets, so nothing else of it leaves this
+# function.
 read_routes() (
     set -o pipefail
     # Envoy prints one field in each line, and indents it by its depth.
@@ -196,7 +200,7 @@ read_routes() (
         $2 ~ /^(bootstrap|static_route_configs|(draining|warming|error)_state)$/ { skipped = depth }
         $2 == "weighted_clusters" { weighted = depth }
         $2 == "cluster" || (weighted && $2 == "name") { if ($4 != "") print "cluster", $4 }
-        $2 == "runtime_key" { print "runtime_key", $4 }
+        $2 == "runtime_key" || $2 == "counted_cluster" { print $2, $4 }
         $2 ~ /^cluster_header$|cluster_specifier_plugin$/ { print "any_cluster" }
     '
 )
@@ -206,6 +210,9 @@ has_line() { grep -qxF -e "$2" <<<"$1"; }
 
 # cluster_lines LISTING CLUSTER
 cluster_lines() { awk -v prefix="$2::" 'index($0, prefix) == 1' <<<"$1"; }
+
+# stat_name LISTING CLUSTER
+stat_name() { cluster_lines "$1" "$2" | sed -n 's/.*::observability_name:://p'; }
 
 resume_command() {
     local word words=("$0" --admin "$1")
@@ -217,10 +224,11 @@ resume_command() {
     echo --resume
 }
 
-# plan_pause ADMIN ROUTES. Chooses the Envoy's pause_keys. Envoy answers "OK" to any key, even if nothing reads it.
+# plan_pause ADMIN ROUTES. Chooses the Envoy's pause_keys and counted_clusters. Envoy answers "OK" to any key, even if
+# nothing reads it.
 plan_pause() {
-    local admin=$1 routes=$2 listing cluster
-    if ! listing=$(ask "$admin" /clusters) || ! ask "$admin" "$GAUGES" >/dev/null; then
+    local admin=$1 routes=$2 listing gauges cluster
+    if ! listing=$(ask "$admin" /clusters) || ! gauges=$(ask "$admin" "$GAUGES"); then
         say "can't read /clusters and /stats at $admin. Check that Envoy's admin interface answers there, and its allow_paths. \`idempotency run\` opens it only with \`admin\`"
         return 1
     fi
@@ -241,6 +249,8 @@ plan_pause() {
             fi
         done
     )
+    counted_clusters[$(admin_index "$admin")]=$(choose_counted_clusters "$admin" "$routes" "$listing" "$gauges")
+    last_gauges[$(admin_index "$admin")]=$gauges
 }
 
 # choose_key ADMIN ROUTES CLUSTER. It falls back rather than fails, because systemd stops the service in any case.
@@ -257,6 +267,38 @@ choose_key() {
         say "using maintenance mode, which refuses all requests to $cluster, because $admin $reason"
     fi
     echo "$MAINTENANCE_KEY.$cluster"
+}
+
+# choose_counted_clusters ADMIN ROUTES LISTING GAUGES
+choose_counted_clusters() {
+    local admin=$1 routes=$2 listing=$3 gauges=$4 cluster
+    for cluster in "${clusters[@]}"; do
+        has_line "${pause_keys[$(admin_index "$admin")]}" "$PAYMENTS_KEY.$cluster" || continue
+
+        if has_line "$routes" "counted_cluster $cluster" && has_breaker_gauges "$listing" "$gauges" "$cluster"; then
+            echo "$cluster"
+        elif protects_other_clusters "$routes"; then
+            say "$admin can't count the payments of $cluster alone, so the payments of other clusters can prolong the pause. See docs/reference/restart.md"
+        fi
+    done
+}
+
+# has_breaker_gauges LISTING GAUGES CLUSTER. Two clusters with one alt_stat_name would overwrite each other's gauges.
+has_breaker_gauges() {
+    local listing=$1 gauges=$2 name gauge
+    name=$(stat_name "$listing" "$3")
+    [[ $(sed -n 's/.*::observability_name:://p' <<<"$listing" | grep -cxF -e "$name") == 1 ]] || return 1
+
+    for gauge in pending retries rq; do
+        [[ $gauges == *"cluster.$name.circuit_breakers.high.remaining_$gauge: "* ]] || return 1
+    done
+}
+
+# protects_other_clusters ROUTES. Whether there is a pause route for a cluster that this run doesn't pause.
+protects_other_clusters() {
+    local pausable
+    pausable=$(sed -n "s/^runtime_key $PAYMENTS_KEY\.//p" <<<"$1")
+    grep -qvxF -e "$(printf '%s\n' "${clusters[@]}")" <<<"$pausable"
 }
 
 # names_routed_aggregate ADMIN ROUTES. Its members may be named beside it. An aggregate cluster has no hosts of its own.
@@ -454,19 +496,51 @@ has_no_requests() {
     # An aggregate cluster has no hosts, and its members count its requests.
     [[ $lines == *::rq_active::* ]] || return 1
 
-    name=$(sed -n 's/.*::observability_name:://p' <<<"$lines")
+    name=$(stat_name "$listing" "$cluster")
     has_line "$gauges" "cluster.$name.upstream_rq_active: 0" &&
         has_line "$gauges" "cluster.$name.upstream_rq_pending_active: 0"
 }
 
+# has_no_new_retries LISTING EARLIER_GAUGES GAUGES CLUSTER. A request between two retries is in none of the cluster's
+# gauges. Envoy's default back-off is shorter than POLL_SECONDS, so such a request has raised this counter since then.
+has_no_new_retries() {
+    local counter
+    counter="cluster.$(stat_name "$1" "$4").upstream_rq_retry: "
+    [[ $(grep -F -e "$counter" <<<"$2") == "$(grep -F -e "$counter" <<<"$3")" ]]
+}
+
+# has_idle_breaker LISTING GAUGES CLUSTER. Whether the cluster's circuit breaker for priority HIGH has all its room. A
+# payment takes some while it waits for a connection, while it waits for the route's next retry, and while it runs.
+has_idle_breaker() {
+    local listing=$1 gauges=$2 cluster=$3 prefix pair limit
+    prefix=cluster.$(stat_name "$listing" "$cluster").circuit_breakers.high
+
+    for pair in remaining_pending=max_pending_requests remaining_retries=max_retries remaining_rq=max_requests; do
+        limit=$(cluster_lines "$listing" "$cluster" | sed -n "s/.*::high_priority::${pair#*=}:://p")
+        has_line "$gauges" "$prefix.${pair%=*}: $limit" || return 1
+    done
+}
+
+# has_no_counted_payments ADMIN LISTING GAUGES CLUSTER. It looks twice, because Envoy reads one gauge after another, and
+# so misses a payment that moves between two of them at that moment.
+has_no_counted_payments() {
+    local admin=$1 listing=$2 gauges=$3 cluster=$4
+    has_idle_breaker "$listing" "$gauges" "$cluster" || return 1
+
+    gauges=$(ask "$admin" "$GAUGES") && has_idle_breaker "$listing" "$gauges" "$cluster"
+}
+
 # Any one proof will do: the execution listeners and in_flight also count the payments of other services, and a cluster
-# also counts requests that are no payments.
+# that isn't among the counted_clusters also counts requests that are no payments.
 has_no_payments() {
-    local admin=$1 gauges listing cluster
+    local admin=$1 index gauges earlier_gauges listing cluster
+    index=$(admin_index "$admin")
     gauges=$(ask "$admin" "$GAUGES") || return 1
+    earlier_gauges=${last_gauges[index]}
+    last_gauges[index]=$gauges
 
     # Only a cluster with a route for the pause is known to get its payments through an execution listener.
-    if [[ ${pause_keys[$(admin_index "$admin")]} != *"$MAINTENANCE_KEY"* ]] &&
+    if [[ ${pause_keys[index]} != *"$MAINTENANCE_KEY"* ]] &&
         are_zero "$gauges" '^http\.idempotency_execute.*\.downstream_rq_active: '; then
         return 0
     fi
@@ -477,7 +551,12 @@ has_no_payments() {
 
     listing=$(ask "$admin" /clusters) || return 1
     for cluster in "${clusters[@]}"; do
-        has_no_requests "$listing" "$gauges" "$cluster" || return 1
+        if has_line "${counted_clusters[index]}" "$cluster"; then
+            has_no_counted_payments "$admin" "$listing" "$gauges" "$cluster" || return 1
+        else
+            has_no_requests "$listing" "$gauges" "$cluster" || return 1
+            has_no_new_retries "$listing" "$earlier_gauges" "$gauges" "$cluster" || return 1
+        fi
     done
 }
 

@@ -12,4 +12,5 @@ mod remedies;
 mod script;
 mod shop;
 mod terminal;
+mod two_services;
 mod waiting;
