@@ -26,7 +26,7 @@ Exits with 2 after a wrong option, with the status of a failed COMMAND, and with
 MAINTENANCE_KEY=upstream.maintenance_mode
 PAYMENTS_KEY=idempotency.pause
 GAUGES='/stats?filter=in_flight$|rq_active$|rq_pending_active$|rq_retry$|high.remaining_'
-OUTCOMES='/stats?filter=idempotency.(retained|released|outbox_dropped)'
+OUTCOMES='/stats?filter=idempotency.(retained|released|outbox_dropped|service_wait_failures)'
 POLL_SECONDS=0.5
 # How long to wait for requests that hold no claim, such as payments in shadow mode. A WebSocket would never end.
 UNCLAIMED_SECONDS=4
@@ -418,6 +418,8 @@ report_outcomes() {
         "payments that ended without a result on $admin during the pause" 'They will run again if they are retried'
     report_rise "$before" "$after" outbox_dropped "writes to the store that $admin gave up during the pause" \
         "Find their records with \`idempotency list --state abandoned\`, once their claims have expired"
+    report_rise "$before" "$after" service_wait_failures "payments that waited in vain on $admin during the pause" \
+        'They got 503, or their clients left. Keep the pause shorter than wait_for_service'
 }
 
 report_all_outcomes() {

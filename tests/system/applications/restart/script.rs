@@ -118,6 +118,20 @@ async fn the_script_reports_how_many_payments_failed_during_the_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_script_reports_how_many_payments_waited_in_vain() {
+    let site = ProtectedShop::behind_run_with(&json!({"wait_for_service": "1s"})).await;
+    let mut terminal = site.begin_restart().await;
+
+    site.assert_payments_are_refused().await;
+    terminal.finish_systemctl_call();
+
+    assert_eq!(terminal.exit_code().await, Some(0));
+    let admin = site.front.admin();
+    let report = format!("waited in vain on http://{admin} during the pause: 1.");
+    assert!(terminal.screen().contains(&report), "{}", terminal.screen());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_restarted_if_the_pause_is_lost_during_the_wait() {
     let mut site = ProtectedShop::behind_run().await;
     let _running = start_held_request(&site.front, &site.shop, payment).await;
