@@ -71,8 +71,9 @@ impl HopReply {
             return Some(Self::EncodedError);
         }
 
-        let kind = headers.first(REFUSAL_HEADER)?;
-        if !request.is_refused_by(headers) {
+        let kind = headers.first(REFUSAL_HEADER);
+        let is_marked = kind.is_some() || headers.first(REFUSED_REQUEST_HEADER).is_some();
+        if !is_marked || !request.is_refused_by(headers) {
             return None;
         }
 
@@ -80,6 +81,12 @@ impl HopReply {
             && status == 200
             && is_grpc(headers)
             && code_of(headers).is_some_and(|code| code != Code::Ok.number());
+        let Some(kind) = kind else {
+            // The 503 of a pause or a failed wait. After a route's retries, Envoy's text in it no
+            // longer proves that nothing was sent.
+            return (status == 503 || is_grpc_error).then_some(Self::TemporaryRefusal);
+        };
+
         // Only `response-not-kept` can have the status of a success.
         let is_refusal = status >= 400 || is_grpc_error || kind == b"response-not-kept";
         is_refusal.then(|| Self::from_kind(kind))

@@ -18,6 +18,7 @@ mod guard;
 mod hop;
 mod labels;
 mod meaning;
+mod outages;
 mod sidecar;
 mod swap;
 mod trailers;

@@ -249,6 +249,21 @@ fn the_503_of_a_pause_releases_the_key_of_this_very_request() {
     }
 }
 
+#[test]
+fn the_checksums_of_a_failed_wait_outweigh_envoys_text_about_retries() {
+    const RETRIED: &str = "upstream connect error or disconnect/reset before headers. \
+        retried and the latest reset reason: remote connection failure";
+    let waits = json!({"wait_for_service": "500ms"});
+    let refusal = Refusal::for_unsent(&payment(), &waits, "no_healthy_upstream")
+        .with_header("server", "envoy");
+
+    for mut setup in Setup::each(&json!({})) {
+        let id = setup.post();
+        setup.respond(id, 503, &refusal.headers(), RETRIED);
+        setup.assert_retry("runs", "retried");
+    }
+}
+
 /// Filters up to 0.10.0 send no checksums.
 #[test]
 fn the_503_of_a_pause_releases_the_key_without_checksums() {
