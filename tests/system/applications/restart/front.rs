@@ -20,6 +20,12 @@ pub struct Front {
     folder: TempDir,
 }
 
+#[derive(Debug, Clone, Copy)]
+pub enum Pause {
+    PaymentsOnly,
+    MaintenanceMode,
+}
+
 enum Proxy {
     Run { run: Running, admin: Port },
     OwnEnvoy { envoy: Box<Envoy>, _redis: Redis },
@@ -98,6 +104,40 @@ impl Front {
         send_once(self.addr(), Protocol::Http1, request)
             .await
             .unwrap()
+    }
+
+    /// Returns the name of the service's cluster.
+    pub fn cluster(&self) -> &'static str {
+        if self.is_run() { "payments" } else { "shop" }
+    }
+
+    /// Returns a counter or a gauge, which is 0 until Envoy has it.
+    pub async fn stat(&self, name: &str) -> usize {
+        let request = Request::get(&format!("/stats?filter={name}"));
+        let stats = send_once(self.admin(), Protocol::Http1, &request).await;
+
+        let text = stats.unwrap().text();
+        let prefix = format!("{name}: ");
+        let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
+        value.map_or(0, |value| value.parse().unwrap())
+    }
+
+    /// Returns a counter or a gauge of the filter.
+    pub async fn metric(&self, name: &str) -> usize {
+        self.stat(&format!("wasmcustom.idempotency.{name}")).await
+    }
+
+    /// Begins or ends a pause at once. The script would wait for the running payments.
+    pub async fn set_pause(&self, pause: Pause, cluster: &str, is_on: bool) {
+        let key = match pause {
+            Pause::PaymentsOnly => "idempotency.pause",
+            Pause::MaintenanceMode => "upstream.maintenance_mode",
+        };
+        let percent = if is_on { "100" } else { "" };
+
+        let request = Request::post(&format!("/runtime_modify?{key}.{cluster}={percent}"));
+        let response = send_once(self.admin(), Protocol::Http1, &request).await;
+        assert_eq!(response.unwrap().status, 200);
     }
 
     /// Counts the failed records of `run`, as the runbook's first command does.

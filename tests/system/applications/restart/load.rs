@@ -27,6 +27,9 @@ pub struct Load {
     progress: Arc<Progress>,
 }
 
+/// Orders that are placed at once, each by a client that gives up after two quick retries.
+pub struct Orders(JoinSet<Payment>);
+
 #[derive(Default)]
 struct Progress {
     begun: AtomicUsize,
@@ -93,9 +96,31 @@ impl Load {
         self.progress.is_over.store(true, Ordering::Relaxed);
         let payments = self.clients.join_all().await;
 
+        Tally::new(payments.iter().flatten(), instances)
+    }
+}
+
+impl Orders {
+    pub fn place(front: SocketAddr, count: usize) -> Self {
+        let mut orders = JoinSet::new();
+        for _ in 0..count {
+            orders.spawn(pay(front, QUICK_RETRIES.into_iter(), Arc::default()));
+        }
+
+        Self(orders)
+    }
+
+    /// Waits for the last answers, and compares them with the ledger.
+    pub async fn finish(self, shop: &Shop) -> Tally {
+        Tally::new(self.0.join_all().await.iter(), &[shop])
+    }
+}
+
+impl Tally {
+    fn new<'a>(payments: impl Iterator<Item = &'a Payment>, instances: &[&Shop]) -> Self {
         let ledger: Vec<String> = instances.iter().flat_map(|shop| shop.ledger()).collect();
-        let mut tally = Tally::default();
-        for payment in payments.iter().flatten() {
+        let mut tally = Self::default();
+        for payment in payments {
             let runs = ledger.iter().filter(|key| **key == payment.key).count();
             tally.count(payment, runs);
         }
@@ -103,9 +128,7 @@ impl Load {
         println!("{tally:?}");
         tally
     }
-}
 
-impl Tally {
     #[track_caller]
     pub fn assert_all_paid_once(&self) {
         let harmed = self.failed + self.blocked + self.interrupted + self.ran_twice;

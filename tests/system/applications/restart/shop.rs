@@ -82,6 +82,11 @@ impl Shop {
         fs::remove_file(self.folder().join("hold")).unwrap();
     }
 
+    /// Lets a payment to `/payments/nested` make a second one through this front, and pass its answer on.
+    pub fn call_back_through(&self, front: SocketAddr) {
+        fs::write(self.folder().join("front"), front.to_string()).unwrap();
+    }
+
     /// Starts it, and waits until it listens.
     pub async fn start(&mut self) {
         self.spawn();
@@ -126,15 +131,26 @@ impl Shop {
         let mut crashes = 0;
         while Instant::now() < end {
             self.spawn();
-            let mut process = self.process.take().unwrap();
-            assert_ne!(process.exit_code().await, Some(0));
-            // As systemd does, end any worker that is left.
-            process.signal_group(libc::SIGKILL);
+            self.await_crash().await;
             crashes += 1;
         }
 
         fs::remove_file(marker).unwrap();
         crashes
+    }
+
+    /// Starts a broken release, which listens until `is_due` holds, and then crashes.
+    pub async fn crash_when(&mut self, is_due: impl AsyncFnMut() -> bool) {
+        let marker = self.folder().join("broken");
+        fs::write(&marker, "").unwrap();
+        self.hold();
+        self.spawn();
+
+        eventually("the crash is due", is_due).await;
+        self.release();
+        self.await_crash().await;
+
+        fs::remove_file(marker).unwrap();
     }
 
     pub fn reload(&self) {
@@ -164,6 +180,14 @@ impl Shop {
 
     pub fn workers(&self) -> Vec<u32> {
         self.process().children()
+    }
+
+    async fn await_crash(&mut self) {
+        let mut process = self.process.take().unwrap();
+        assert_ne!(process.exit_code().await, Some(0));
+
+        // As systemd does, end any worker that is left.
+        process.signal_group(libc::SIGKILL);
     }
 
     fn process(&self) -> &Process {

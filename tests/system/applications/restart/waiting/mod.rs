@@ -1,5 +1,9 @@
 //! Deploys of gunicorn through the restart script, while clients that give up after two quick retries keep ordering.
 
+mod nested_call;
+mod unpaused;
+mod untried;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -102,7 +106,10 @@ async fn deploy_broken_release(mut site: ProtectedShop, crash_loop: Duration) ->
     site.shop.spawn();
 
     assert_eq!(terminal.exit_code().await, Some(0));
-    assert_eq!(terminal.screen(), "");
+    // If the loop outlasts the wait, the script says so, and the clients' retries wait again.
+    for line in terminal.screen().lines() {
+        assert!(line.contains("waited in vain"), "{line}");
+    }
     load.finish(&[&site.shop]).await
 }
 
