@@ -136,10 +136,16 @@ impl Claiming {
 
     /// Handles the store's answer to the claim.
     pub fn on_answered(
-        self,
+        mut self,
         answer: Result<ClaimReply, StoreError>,
         cx: &mut StepContext<'_>,
     ) -> State {
+        if answer
+            .as_ref()
+            .is_ok_and(|reply| reply.fingerprint().is_some())
+        {
+            self.request.pass_turn_on(cx);
+        }
         if self.is_closed {
             return self.release_after_close(&answer, cx);
         }

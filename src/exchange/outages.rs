@@ -76,7 +76,7 @@ struct Outage {
     last_try: Timestamp,
     try_interval: Duration,
     reconnects_left: u8,
-    /// How many requests completed responses have let go.
+    /// How many requests may go at once, without a probe.
     released: usize,
     /// The latest reason to let new requests wait without a try.
     queueing_since: Option<Timestamp>,
@@ -125,6 +125,13 @@ impl Outages {
         match self.by_cluster.get_mut(cluster) {
             Some(outage) => outage.take_turn(place, now),
             None => Turn::Try,
+        }
+    }
+
+    /// Lets another request go in place of one that has not needed its turn.
+    pub(super) fn pass_turn_on(&mut self, cluster: &[u8]) {
+        if let Some(outage) = self.by_cluster.get_mut(cluster) {
+            outage.release(1);
         }
     }
 
@@ -306,8 +313,12 @@ impl Outage {
         };
     }
 
+    fn release(&mut self, requests: usize) {
+        self.released = (self.released + requests).min(self.waiters());
+    }
+
     fn on_success(&mut self, now: Timestamp) {
-        self.released = (self.released + RELEASED_PER_RESPONSE).min(self.waiters());
+        self.release(RELEASED_PER_RESPONSE);
         self.queueing_since = None;
         self.failed_probes = 0;
         self.reconnects_left = 0;

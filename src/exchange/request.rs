@@ -48,6 +48,8 @@ pub(super) struct Request {
 #[derive(Debug)]
 pub(super) struct ServiceWait {
     pub first_claim: Timestamp,
+    /// It has been given a turn to try the service, and has not used it yet.
+    pub has_turn: bool,
     pub _service_slot: Reservation,
     pub _waiter_slot: Reservation,
 }

@@ -81,13 +81,14 @@ impl Retry {
         &self.request.route
     }
 
-    /// Lets a new request wait without a try, if its cluster is known to be down and there is room.
+    /// Lets a request without a turn wait without a try, if its cluster is known to be down and there is room.
     /// Otherwise returns it, to be sent.
     pub fn wait_untried(
         mut self: Box<Self>,
         cx: &mut StepContext<'_>,
     ) -> Result<Box<WaitingForService>, Box<Self>> {
-        let should_queue = !self.has_waited
+        let service_wait = self.request.service_wait.as_ref();
+        let should_queue = !service_wait.is_some_and(|wait| wait.has_turn)
             && cx.env.outages.is_queueing(&self.route().cluster, cx.now)
             && !cx.env.latest_successes.has_other_cluster(self.route());
         if !should_queue || !self.reserve(cx) {
@@ -172,6 +173,7 @@ impl Retry {
 
         Some(ServiceWait {
             first_claim: self.first_claim,
+            has_turn: false,
             _service_slot: cx.env.service_waiters.reserve(caller, 1).ok()?,
             _waiter_slot: cx.env.waiters.reserve(caller, 1).ok()?,
         })
@@ -179,6 +181,18 @@ impl Retry {
 
     fn deadline(&self) -> Timestamp {
         self.first_claim.after(self.request.rule.wait_for_service)
+    }
+}
+
+impl Request {
+    /// Leaves this request's turn, if it has one, to the next that waits. Otherwise duplicates, which
+    /// never reach the service, would use up the turns.
+    pub fn pass_turn_on(&mut self, cx: &mut StepContext<'_>) {
+        if let Some(service_wait) = &mut self.service_wait
+            && std::mem::take(&mut service_wait.has_turn)
+        {
+            cx.env.outages.pass_turn_on(&self.route.cluster);
+        }
     }
 }
 
@@ -203,6 +217,9 @@ impl WaitingForService {
                 // this one.
                 let mut request = self.retry.request;
                 request.owner = request.owner.successor();
+                if let Some(service_wait) = &mut request.service_wait {
+                    service_wait.has_turn = true;
+                }
                 request_claim(request, self.retry.digests, None, cx)
             }
         }

@@ -88,7 +88,10 @@ impl Request {
 
         if let Some(untried) = retry {
             retry = match untried.wait_untried(cx) {
-                Ok(waiting) => return self.release_untried(claim, asked_at, waiting, cx),
+                Ok(waiting) => {
+                    note_start(&claim, has_waited, cx);
+                    return self.release_untried(claim, asked_at, waiting, cx);
+                }
                 Err(untried) => Some(untried),
             };
         }
@@ -106,12 +109,7 @@ impl Request {
             Err(why) => return self.refuse_without_room(claim, why, cx),
         };
 
-        if has_waited {
-            cx.note_claim_held(&claim);
-        } else {
-            cx.note_execution_start(&claim);
-            cx.count(Counter::Detached);
-        }
+        note_start(&claim, has_waited, cx);
         cx.log_unfinished(&self.rule, &claim, protected);
 
         let send_before = if protected {
@@ -157,9 +155,6 @@ impl Request {
         waiting: Box<WaitingForService>,
         cx: &mut StepContext<'_>,
     ) -> State {
-        cx.note_execution_start(&claim);
-        cx.count(Counter::Detached);
-
         let lease = Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at);
         State::Saving(Box::new(lease.release_to_wait(waiting, cx)))
     }
@@ -182,6 +177,16 @@ impl Request {
         }
         cx.log_with_key(counter.name(), &self.rule, 0, &self.key);
         cx.refuse_key(problem, &self.client_key, &self.key)
+    }
+}
+
+/// Tells the worker that a claim is held. A request that waits for its service counts only once.
+fn note_start(claim: &ClaimRef, has_waited: bool, cx: &mut StepContext<'_>) {
+    if has_waited {
+        cx.note_claim_held(claim);
+    } else {
+        cx.note_execution_start(claim);
+        cx.count(Counter::Detached);
     }
 }
 

@@ -314,3 +314,43 @@ fn an_outage_that_nobody_waits_for_is_forgotten() {
     let sent = watch(&mut proxy, 1, answer, hang);
     assert_eq!((sent.probes, sent.tries), (vec![500], vec![500]));
 }
+
+#[test]
+fn duplicates_that_get_a_replay_leave_their_turns_to_the_requests_behind_them() {
+    let mut proxy = patient_proxy(Kind::Listener, 1024);
+    let mut requests = Vec::new();
+    for _ in 0..40 {
+        requests.push(proxy.post("repeated", "b"));
+        refuse_connections(&mut proxy);
+    }
+    requests.extend(post_many(&mut proxy, 10));
+    refuse_connections(&mut proxy);
+
+    let sent = watch(&mut proxy, 1, answer, |proxy| {
+        proxy.finish_execution("201", "paid");
+    });
+
+    assert_eq!(sent.tries.len(), 1 + 10);
+    for id in requests {
+        assert!(proxy.outcome(id).ends_with("201 paid"));
+    }
+}
+
+#[test]
+fn a_request_that_has_given_its_turn_away_queues_again() {
+    let mut settings = super::configuration(Kind::Listener, &json!({}));
+    settings["rules"][0]["wait_for_service"] = json!("6s");
+    let mut proxy = Proxy::new(&Memory::default(), &settings);
+    let mut other_worker = proxy.another();
+    let id = proxy.post("k", "b");
+    pause(&mut proxy);
+
+    // At its turn, it finds a duplicate in flight, which then meets the pause too.
+    other_worker.post("k", "b");
+    proxy.pass(SECOND + TICK);
+    pause(&mut other_worker);
+    proxy.pass(SECOND / 2);
+
+    assert_eq!((proxy.outcome(id).as_str(), proxy.runs()), ("held", 1));
+    assert_eq!(proxy.count(Counter::Executed), 1);
+}
