@@ -6,6 +6,7 @@ use simulation::proxy::{Proxy, Request};
 
 use crate::SECOND;
 use crate::attacks::{EMBEDDED, EMBEDDED_DETACHED, MEBIBYTE, REDIS, Target};
+use crate::detached::Executions;
 use crate::limits::{limited, payment};
 use crate::redis::on_redis;
 
@@ -96,6 +97,30 @@ fn the_detached_gauge_is_close_to_full_at_the_first_refusal() {
         target.proxy.pass(2 * SECOND);
         let percent = target.proxy.gauge(Gauge::DetachedPercent);
         assert!((100..110).contains(&percent), "{max_response}: {percent}");
+    }
+}
+
+#[test]
+fn a_scrape_once_a_minute_sees_a_short_burst_of_detached_executions() {
+    for quiet_seconds in [0, 30, 64] {
+        let mut target = Target::new(EMBEDDED_DETACHED, json!({}), json!({}));
+        target.proxy.pass(quiet_seconds * SECOND);
+        for number in 0..10_000 {
+            if target.proxy.count(Counter::OverShare) == 0 {
+                target.send(&payment_from(1, number));
+            }
+        }
+        target.proxy.pass(SECOND / 5);
+        while !target.proxy.host().callouts.is_empty() {
+            target.proxy.finish_execution("201", "paid");
+        }
+
+        target.proxy.pass(62 * SECOND);
+        let percent = target.proxy.gauge(Gauge::DetachedPercent);
+        assert!(percent >= 100, "{quiet_seconds}: {percent}");
+
+        target.proxy.pass(80 * SECOND);
+        assert_eq!(target.proxy.gauge(Gauge::DetachedPercent), 0);
     }
 }
 

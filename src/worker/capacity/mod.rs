@@ -2,10 +2,12 @@
 //! their limits, so that an alert comes before the first refusal.
 
 mod peaks;
+mod recent_peak;
 
 use std::time::Duration;
 
 use self::peaks::Fills;
+use self::recent_peak::RecentPeak;
 use super::Worker;
 use super::host::Host;
 use crate::clock::Timestamp;
@@ -23,18 +25,24 @@ pub struct CapacityReport {
     due_at: Timestamp,
     /// What this worker has last written into the gauges.
     shown: Fills,
+    detached_peak: RecentPeak,
 }
 
 impl<H: Host> Worker<H> {
     /// Updates the metrics `capacity.*`, if that is due.
     pub(super) fn report_capacity(&mut self, now: Timestamp) {
+        let detached_peak = self
+            .capacity
+            .detached_peak
+            .note(self.env.detached_fill(), now);
         if now < self.capacity.due_at {
             return;
         }
         self.capacity.due_at = now.after(REPORT_INTERVAL);
 
-        let own = self.measure_fills(now);
+        let mut own = self.measure_fills(now);
         self.warn_of_high_fills(&own, now);
+        own.detached = detached_peak;
 
         // The gauges belong to the whole process, so a filter with nothing to report leaves them to
         // the others.
@@ -98,15 +106,12 @@ impl<H: Host> Worker<H> {
             records: quotas.records,
             response_bytes: quotas.bytes,
             label_bytes: quotas.labels,
+            detached: self.env.detached_fill(),
             ..Fills::default()
         };
 
         if let Some(link) = &self.link {
             fills.store = link.store_fill();
-        }
-        let detached = self.env.detached_fill();
-        if detached.percent() > 0 {
-            fills.detached = detached;
         }
         fills
     }
