@@ -263,6 +263,9 @@ metrics! {
         RedisEvictionUnknown = "redis.eviction_unknown",
         /// Workers whose Redis has no append-only file, so that a crash loses records.
         RedisWithoutAof = "redis.without_aof",
+        /// Workers whose PostgreSQL waits for a synchronous standby at each commit. It is 0 without
+        /// `synchronous_standby_names`, for other stores, and until the store has first answered.
+        SynchronousCommits = "synchronous_commits",
         /// The records that count against `store.redis.max_records`.
         Records = "capacity.records",
         /// The number of records at which refusals begin. It is below `max_records` if one caller
@@ -284,7 +287,7 @@ metrics! {
         /// will be full first.
         StoreBytesLimit = "capacity.store_bytes_limit",
         /// The memory that the detached executions of the fullest worker have reserved, in percent
-        /// of the amount at which refusals begin.
+        /// of the amount at which refusals begin. It keeps a peak for over a minute.
         DetachedPercent = "capacity.detached_percent",
     }
 }

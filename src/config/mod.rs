@@ -57,7 +57,10 @@ pub use template::RefusalValues;
 #[doc(hidden)]
 pub use self::{
     capacity::MIN_BYTES_PER_RECORD,
-    check::{MIN_EXECUTION_BYTES, longest_store_timeout},
+    check::{
+        MIN_EXECUTION_BYTES, QUEUED_TIMEOUTS, longest_store_timeout, sql_store_timeout,
+        store_queue_time,
+    },
     load::load_with_warnings,
     reader::field::{OBSOLETE_REDIS_SETTINGS, camel_case},
     reader::problem::ConfigWarning,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::check::SQL_STORE_TIMEOUT;
 use super::fingerprint::BodyPart;
 use super::key_source::KeyPart;
 use super::reader::field::Field;
@@ -59,13 +60,18 @@ pub(super) fn warn_about_redis(
     };
 
     let name = store_name(redis.service.given().is_some());
+    let long_timeout = match redis.service.given() {
+        Some(_) => SQL_STORE_TIMEOUT,
+        None => LONG_TIMEOUT,
+    };
     if let Some((timeout, at)) = redis.timeout.given()
-        && *timeout > LONG_TIMEOUT
+        && *timeout > long_timeout
     {
+        let seconds = long_timeout.as_secs();
         problems.warn(
             at,
             format_args!(
-                "above \"2s\": while {name} doesn't answer, each covered request waits that long, \
+                "above \"{seconds}s\": while {name} doesn't answer, each covered request waits that long, \
                  and so does the end of each response"
             ),
         );

@@ -131,7 +131,7 @@ impl<H: Host> Worker<H> {
     }
 
     /// Sets this worker's contributions to the `RISK_GAUGES`.
-    pub(super) fn set_risk_gauges(&mut self, risks: [bool; 3]) {
+    pub(super) fn set_risk_gauges(&mut self, risks: [bool; 4]) {
         let shown = std::mem::replace(&mut self.risks_shown, risks);
         if shown == risks {
             return;

@@ -265,3 +265,40 @@ fn only_an_error_that_proves_it_makes_a_claim_count_as_not_sent() {
         );
     }
 }
+
+/// Returns how many whole seconds a request waits for its turn before it is refused, while a slow
+/// store keeps answering others.
+fn seconds_in_queue(timeout: &str, rule: serde_json::Value) -> u32 {
+    let (mut proxy, mut redis) = on_redis(json!({"service": {}, "timeout": timeout}), rule);
+    let mut last = proxy.post("first", "b");
+    greet(&mut proxy);
+    redis.serve(&mut proxy);
+    for number in 0..3000 {
+        last = proxy.post(&format!("k{number}"), "b");
+    }
+
+    for seconds in 0..60 {
+        let (pipe, commands) = redis.take(&mut proxy).unwrap();
+        let replies = redis.answer(&commands, proxy.memory.now());
+        proxy.pass(SECOND * 9 / 10);
+        proxy.receive_from(pipe, &replies);
+        proxy.pass(SECOND / 10);
+
+        if proxy.outcome(last) != "held" {
+            assert_eq!(proxy.outcome(last), "503 store-unavailable");
+            return seconds;
+        }
+    }
+    panic!("the request is never refused");
+}
+
+#[test]
+fn with_our_timeout_for_a_database_a_request_waits_for_its_turn_for_eight_seconds() {
+    assert_eq!(seconds_in_queue("4s", json!({})), 8);
+    assert_eq!(seconds_in_queue("3s", json!({"lock_ttl": "14s"})), 8);
+}
+
+#[test]
+fn with_another_timeout_a_request_waits_for_eight_of_them() {
+    assert_eq!(seconds_in_queue("2s", json!({})), 16);
+}

@@ -168,10 +168,16 @@ const fn is_refused(kind: Kind) -> bool {
     }
 }
 
+/// The store's timeout, if Envoy's link to Redis is built from it. That of a database follows the
+/// rules, and may change with them.
+fn link_timeout(config: &Config) -> Option<Duration> {
+    let redis = config.redis()?;
+    redis.service.is_none().then_some(redis.timeout)
+}
+
 /// Names a setting of `new` that needs a restart of an Envoy which started with `first`, if any.
 fn fixed_setting(first: &Config, new: &Config) -> Option<&'static str> {
-    let timeout = |config: &Config| config.redis().map(|redis| redis.timeout);
-    if timeout(first) != timeout(new) {
+    if link_timeout(first) != link_timeout(new) {
         return Some("another store.redis.timeout");
     }
 

@@ -9,7 +9,9 @@ mod rule;
 mod store;
 
 pub use self::execution::MIN_EXECUTION_BYTES;
-pub use self::store::longest_store_timeout;
+pub use self::store::{
+    QUEUED_TIMEOUTS, SQL_STORE_TIMEOUT, longest_store_timeout, sql_store_timeout, store_queue_time,
+};
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use crate::config::capacity::MIN_BYTES_PER_RECORD;
 use crate::config::checked::{
-    GatewayConfig, RedisConfig, ServerConfig, ServiceConfig, SharedDataConfig, StoreConfig,
+    Config, GatewayConfig, RedisConfig, ServerConfig, ServiceConfig, SharedDataConfig, StoreConfig,
 };
 use crate::config::reader::field::{Field, member_path};
 use crate::config::reader::problem::Problems;
 use crate::config::reader::text::Text;
 use crate::config::reader::value::{Value, shown};
 use crate::config::settings::{
-    Dialect, GatewaySettings, InFlight, RedisSettings, RuleSettings, ServiceSettings,
+    Dialect, GatewaySettings, InFlight, OnStoreError, RedisSettings, RuleSettings, ServiceSettings,
     SharedSettings, StoreSettings,
 };
 
@@ -180,10 +180,16 @@ fn check_records_fit(max_records: &Field<u32>, max_bytes: &Field<u64>, problems:
 /// A lease is renewed after a third of its TTL, and retried by two thirds. A timeout of a quarter
 /// lets the retry finish before the lease expires.
 const TIMEOUTS_IN_LEASE: u32 = 4;
+/// Each of two attempts gets half of this, and may wait for the previous commit before its own.
+pub const SQL_STORE_TIMEOUT: Duration = Duration::from_secs(4);
+/// An operation waits for its turn for this many timeouts.
+pub const QUEUED_TIMEOUTS: u32 = 8;
+/// That many of the timeouts for an SQL store would outlast a gateway's timeout, and a stop of Envoy.
+const SQL_QUEUE_TIME: Duration = Duration::from_secs(8);
 
 /// The longest `store.redis.timeout` that the rules allow.
 #[must_use]
-pub fn longest_store_timeout(config: &crate::config::checked::Config) -> Duration {
+pub fn longest_store_timeout(config: &Config) -> Duration {
     let mut longest = Duration::MAX;
     for rule in &config.rules {
         longest = longest.min(rule.lock_ttl / TIMEOUTS_IN_LEASE);
@@ -192,6 +198,34 @@ pub fn longest_store_timeout(config: &crate::config::checked::Config) -> Duratio
         }
     }
     longest
+}
+
+/// The `store.redis.timeout` that the command and the chart give an SQL store, in whole seconds.
+/// `None` if the rules forbid even one second.
+#[must_use]
+pub fn sql_store_timeout(config: &Config) -> Option<Duration> {
+    // With `allow`, each request of an outage waits for the whole timeout before it runs.
+    let wanted = match config.on_store_error {
+        OnStoreError::Allow => Duration::from_secs(1),
+        OnStoreError::Deny => SQL_STORE_TIMEOUT,
+    };
+    let seconds = wanted.min(longest_store_timeout(config)).as_secs();
+
+    (seconds > 0).then(|| Duration::from_secs(seconds))
+}
+
+/// How long an operation may wait for its turn while the store answers others.
+#[must_use]
+pub fn store_queue_time(config: &Config, redis: &RedisConfig) -> Duration {
+    // The filter can't see who has written the timeout, so it goes by the value.
+    let is_chosen_by_us =
+        redis.service.is_some() && sql_store_timeout(config) == Some(redis.timeout);
+
+    if is_chosen_by_us {
+        SQL_QUEUE_TIME
+    } else {
+        redis.timeout.saturating_mul(QUEUED_TIMEOUTS)
+    }
 }
 
 /// Refuses a `lock_ttl` or a `wait_timeout` that is too short for the store's timeout.

@@ -104,7 +104,9 @@ settings! {
         /// It must cover every replica that can be promoted.
         min_replicas: u32 [0..=64] = 0;
         /// How long a command and its retry may take. While the store answers others, a request
-        /// waits for its turn for up to 8 times as long. After that, `on_store_error` decides. The
+        /// waits for its turn for up to 8 times as long. After that, `on_store_error` decides. For
+        /// SQLite and PostgreSQL, the command and the chart [choose 4
+        /// seconds](deploy/sql.md#slow-commits), with which that wait is 8 seconds. The
         /// `lock_ttl` of every rule must be at least 4 times as long, and the `wait_timeout` of a
         /// rule that waits at least as long.
         timeout: Duration [Span("10ms", "30s", "250ms")] = "250ms";

@@ -42,11 +42,9 @@ use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 
 /// A `late` reply contains the time, so a second one means that the clock is unstable.
 const MAX_LATE_REPLIES: u8 = 3;
-/// A job waits for its turn for this many timeouts.
-const MAX_QUEUED_TIMEOUTS: u32 = 8;
-/// A download takes at most this many timeouts: by default twice what the largest response needs at
-/// 10 Mbit/s.
-const MAX_DOWNLOAD_TIMEOUTS: u32 = 120;
+/// A download takes at most this many times as long as a job may wait for its turn: by default
+/// twice what the largest response needs at 10 Mbit/s.
+const MAX_DOWNLOAD_QUEUE_TIMES: u32 = 15;
 /// The usual size of a command without a response.
 const COMMAND_BYTES: usize = 400;
 /// Stands for an argument that a claim doesn't have. Webdis drops an empty one at the end.
@@ -153,7 +151,7 @@ impl PendingCommand {
             slot: slot_of(key.as_bytes()),
             asked_at: now,
             arrival: None,
-            queue_deadline: now.after(context.timeout.saturating_mul(MAX_QUEUED_TIMEOUTS)),
+            queue_deadline: now.after(context.queue_time),
             deadline,
             attempt_deadline: deadline,
             quiet_at: Timestamp::default(),
@@ -553,10 +551,9 @@ impl PendingCommand {
         // Each part of a download gets more time to queue. The outbox continues an upload that was
         // given up, but nothing continues a download.
         if let Step::Download(_) = self.step {
-            let max_download_time = context.timeout.saturating_mul(MAX_DOWNLOAD_TIMEOUTS);
-            let max_queued_time = context.timeout.saturating_mul(MAX_QUEUED_TIMEOUTS);
+            let max_download_time = context.queue_time.saturating_mul(MAX_DOWNLOAD_QUEUE_TIMES);
             let download_deadline = self.asked_at.after(max_download_time);
-            self.queue_deadline = now.after(max_queued_time).min(download_deadline);
+            self.queue_deadline = now.after(context.queue_time).min(download_deadline);
         }
 
         Settled::Again(self)

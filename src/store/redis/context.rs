@@ -10,6 +10,7 @@ use super::fault::Cause;
 use super::script::Scripts;
 use super::transfer::MAX_RESPONSE_BYTES;
 use crate::clock::Timestamp;
+use crate::config::QUEUED_TIMEOUTS;
 use crate::quota::budget::Budget;
 
 /// The least time that owners get after an outage to write, before their expired leases count as
@@ -33,6 +34,8 @@ pub struct Context {
     /// The timeout per command, including its retry.
     pub(super) timeout: Duration,
     attempt_timeout: Duration,
+    /// How long a job waits for its turn while Redis answers others.
+    pub(crate) queue_time: Duration,
     pub(super) grace: Duration,
     pub(super) clock: RedisClock,
     /// The bytes of responses that are being read in parts.
@@ -68,6 +71,7 @@ impl Context {
             sends_identity: false,
             timeout,
             attempt_timeout: timeout / 2,
+            queue_time: timeout.saturating_mul(QUEUED_TIMEOUTS),
             grace: grace_for(timeout),
             clock: RedisClock::default(),
             downloads: Budget::new(MAX_RESPONSE_BYTES as u64),

@@ -30,7 +30,7 @@ const KEY: &str = "eviction-check";
 const MAX_NAMES: u32 = 4096;
 /// The delay before retrying an unanswered check.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// The longest time between two checks of a store that has a limit, and so can fill up.
+/// The longest time between two checks of a store that can fill up, or lose its standby.
 const FILL_PAUSE: Duration = Duration::from_secs(10);
 /// The same for a cluster, where a check takes a command for each range of slots.
 const CLUSTER_FILL_PAUSE: Duration = Duration::from_secs(60);
@@ -39,6 +39,11 @@ const MAX_POLICY_BYTES: usize = 32;
 /// What to tell the operator of a server with `appendonly no`.
 pub const WITHOUT_AOF: &str = "it has appendonly off, so a crash loses the records since its last snapshot, and their keys run \
     again: set appendonly yes and appendfsync always, unless the service persists each write in another way";
+
+/// The last word of a database server's reply says whether its commits wait for a standby. A filter
+/// up to 0.10.0 ignores it.
+pub const SYNCHRONOUS: &str = "synchronous";
+pub const ASYNCHRONOUS: &str = "asynchronous";
 
 /// What Redis does when its memory is full.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,6 +120,8 @@ pub struct ServerInfo {
     pub memory: Fill,
     /// A checksum of `run_id`, which tells the shards of a cluster apart.
     pub server_id: u32,
+    /// `None` unless the store is a database server.
+    pub has_synchronous_commits: Option<bool>,
 }
 
 /// The schedule and the latest results of the check whether Redis evicts keys. It sends nothing
@@ -179,7 +186,7 @@ impl EvictionWatch {
                 if !report.is_cluster {
                     self.by_range.clear();
                 }
-                if report.memory.limit > 0 {
+                if report.memory.limit > 0 || report.has_synchronous_commits.is_some() {
                     let pause = if report.is_cluster {
                         CLUSTER_FILL_PAUSE
                     } else {
@@ -254,6 +261,13 @@ impl EvictionWatch {
         self.is_without_aof
     }
 
+    /// Whether the store is known to wait for a standby at each commit.
+    #[must_use]
+    pub fn has_synchronous_commits(&self) -> bool {
+        let report = self.by_range.get(&0);
+        report.is_some_and(|report| report.has_synchronous_commits == Some(true))
+    }
+
     #[must_use]
     pub const fn is_cluster(&self) -> bool {
         self.is_cluster
@@ -310,6 +324,10 @@ pub fn read(words: &[Value<'_>]) -> Option<ServerInfo> {
         server_id: match server {
             [_, _, _, _, Value::Bulk(run_id), ..] => crc32fast::hash(run_id),
             _ => 0,
+        },
+        has_synchronous_commits: match server {
+            [_, _, _, _, _, Value::Bulk(commits), ..] => Some(*commits == SYNCHRONOUS.as_bytes()),
+            _ => None,
         },
     })
 }
@@ -474,6 +492,7 @@ mod tests {
             is_without_aof: false,
             memory: Fill::default(),
             server_id: 0,
+            has_synchronous_commits: None,
         })
     }
 }

@@ -44,11 +44,12 @@ const EVICTION_CHECK_PAUSE: Duration = Duration::from_millis(if cfg!(feature = "
 /// Redis counts as reachable for this long after a script has run.
 const REACHABLE_FOR: Duration = Duration::from_secs(1);
 
-/// The ways in which Redis can lose records.
-pub const RISK_GAUGES: [Gauge; 3] = [
+/// What says whether the store can lose records.
+pub const RISK_GAUGES: [Gauge; 4] = [
     Gauge::RedisEvicting,
     Gauge::RedisEvictionUnknown,
     Gauge::RedisWithoutAof,
+    Gauge::SynchronousCommits,
 ];
 
 const UNKNOWN_CLUSTER: &str = "Envoy has no cluster of the name in store.redis.cluster";
@@ -94,12 +95,17 @@ pub enum Finding {
 
 impl Link {
     /// Creates a link that connects lazily.
-    pub fn open<H: Host>(host: &H, settings: &RedisConfig) -> Result<Self, SetupError> {
+    pub fn open<H: Host>(
+        host: &H,
+        settings: &RedisConfig,
+        queue_time: Duration,
+    ) -> Result<Self, SetupError> {
         let mut context = Context::new(
             settings.key_prefix.clone(),
             Scripts::writing(settings.format),
             settings.timeout,
         );
+        context.queue_time = queue_time;
 
         let transport = Self::open_transport::<H>(settings, &context)?;
         if settings.format == RecordFormat::Compact && !matches!(transport, Transport::Gateway(_)) {
@@ -349,11 +355,12 @@ impl Link {
     }
 
     /// What this worker adds to each of [`RISK_GAUGES`].
-    pub const fn risks(&self) -> [bool; 3] {
+    pub fn risks(&self) -> [bool; 4] {
         [
             self.eviction.is_evicting(),
             self.eviction.is_eviction_unknown(),
             self.eviction.is_without_aof(),
+            self.eviction.has_synchronous_commits(),
         ]
     }
 

@@ -47,6 +47,21 @@ pub struct Completed {
     pub warnings: Vec<ConfigWarning>,
 }
 
+impl Completed {
+    /// Gives a configuration that was complete as written the timeout for a database, if it has none.
+    pub(crate) fn raise_timeout_for_database(&mut self, store: &Store) {
+        if let Store::Database(_) = store
+            && let Ok(mut top) = serde_json::from_str::<Object>(&self.json)
+        {
+            let before = top.clone();
+            raise_store_timeout(&mut top, &mut self.config, store);
+            if top != before {
+                self.json = Value::Object(top).to_string();
+            }
+        }
+    }
+}
+
 impl Provided<'_> {
     /// Completes the configuration of a file, and loads it as the filter would.
     pub fn complete(self, source: &Plugin) -> Result<Completed, Vec<ConfigError>> {
@@ -64,7 +79,7 @@ impl Provided<'_> {
         let json = Value::Object(top.clone()).to_string();
         let (mut config, mut warnings) =
             config::load_with_warnings(json.as_bytes()).map_err(|errors| errors.0)?;
-        raise_store_timeout(&mut top, &mut config);
+        raise_store_timeout(&mut top, &mut config, self.store);
 
         // The warning that Envoy's buffer limit may be too small doesn't apply: the command raises
         // that limit itself.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
 use idempotency::config::{
     Config, ConfigError, ConfigWarning, QUOTA_BYTES, QUOTA_RECORDS, StoreConfig, camel_case,
-    longest_store_timeout, shown,
+    longest_store_timeout, shown, sql_store_timeout,
 };
 use idempotency_manifest::Plugin;
 use serde_json::{Value, json};
@@ -17,9 +17,8 @@ use crate::store::Store;
 
 const LINK_CLUSTER: &str = "redis-link";
 const SERVICE_CLUSTER: &str = "idempotency-store";
-/// The store's timeout. It leaves time for the TLS handshake with a remote Redis, or for a flush,
-/// which the filter's own default doesn't.
-const TIMEOUT: Duration = Duration::from_secs(1);
+/// It leaves time for the TLS handshake with a remote Redis, which the filter's own default doesn't.
+const REDIS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The settings of `store.redis` that name a server, which is the job of `--store`.
 const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];
 /// About what a record takes in a database besides its response, with its index entries.
@@ -128,22 +127,27 @@ fn add_quota(settings: &mut Object, name: &str, amount: u64, range: RangeInclusi
     }
 }
 
-/// Raises the store's timeout to `TIMEOUT`, both in the JSON `top` and in `config`, which was
-/// loaded from it. Does nothing if the file sets a timeout, or if a short `lock_ttl` or
-/// `wait_timeout` forbids one so long.
-pub fn raise_store_timeout(top: &mut Object, config: &mut Config) {
-    let is_allowed = longest_store_timeout(config) >= TIMEOUT;
+/// Raises the timeout for `store`, both in the JSON `top` and in `config`, which was loaded from it.
+/// Does nothing if the file sets a timeout, or if a short `lock_ttl` or `wait_timeout` forbids even
+/// one second.
+pub fn raise_store_timeout(top: &mut Object, config: &mut Config, store: &Store) {
+    let timeout = match store {
+        Store::Database(_) => sql_store_timeout(config),
+        Store::Redis(_) | Store::Unnamed => {
+            (longest_store_timeout(config) >= REDIS_TIMEOUT).then_some(REDIS_TIMEOUT)
+        }
+    };
     let written = top
         .get_mut("store")
         .and_then(|store| store.get_mut("redis"));
 
     if let Some(Value::Object(written)) = written
         && let StoreConfig::Redis(redis) = &mut config.store
-        && is_allowed
+        && let Some(timeout) = timeout
         && !written.contains_key("timeout")
     {
-        written.insert("timeout".to_owned(), json!(shown(TIMEOUT)));
-        redis.timeout = TIMEOUT;
+        written.insert("timeout".to_owned(), json!(shown(timeout)));
+        redis.timeout = timeout;
     }
 }
 

@@ -10,13 +10,19 @@ use crate::invalid_option::invalid;
 
 impl EnvoySection {
     /// Loads the file's configuration, and completes it for the section's store. One that is
-    /// complete stays as it is, so that `protect` writes what `envoy-snippet` did.
+    /// complete only gets the timeout for a database, so that `protect` otherwise writes what
+    /// `envoy-snippet` did.
     pub fn load(&self, plugin: &Plugin) -> Result<Completed, Vec<ConfigError>> {
         self.check_written_store(plugin)
             .map_err(|error| vec![error])?;
 
         let completed = match self.load_as_written(plugin) {
-            Some(completed) => completed,
+            Some(mut completed) => {
+                if let Ok(store) = self.store.store(&self.folder) {
+                    completed.raise_timeout_for_database(&store);
+                }
+                completed
+            }
             None => self.complete(plugin)?,
         };
 

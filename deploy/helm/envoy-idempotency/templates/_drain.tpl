@@ -1,9 +1,25 @@
 {{/* Whether a stopping pod of the proxies waits for its requests. */}}
 
+{{/* The pattern of one number with its unit. */}}
+{{- define "idempotency.durationTerm" -}}
+[0-9]*\.?[0-9]+ ?((?i:[num]s|sec(ond)?s?|min(ute)?s?|h(ou)?rs?|days?|[shd])|m)
+{{- end }}
+
+{{/* Takes a value. It is empty unless that is a duration which the chart can read. */}}
+{{- define "idempotency.isDuration" -}}
+{{- $term := include "idempotency.durationTerm" . }}
+{{- if regexMatch (printf "^%s( ?%s)*$" $term $term) (toString .) }}true{{ end }}
+{{- end }}
+
+{{/* Like `idempotency.seconds`, but it leaves a mistake to `validate`. */}}
+{{- define "idempotency.secondsOrZero" -}}
+{{- if include "idempotency.isDuration" . }}{{ include "idempotency.seconds" . }}{{ else }}0{{ end }}
+{{- end }}
+
 {{/* The whole seconds of a duration of the filter or of Go, such as "5 min" or "1m30s". */}}
 {{- define "idempotency.seconds" -}}
-{{- $term := `[0-9]*\.?[0-9]+ ?((?i:[num]s|sec(ond)?s?|min(ute)?s?|h(ou)?rs?|days?|[shd])|m)` }}
-{{- if not (regexMatch (printf "^%s( ?%s)*$" $term $term) (toString .)) }}
+{{- $term := include "idempotency.durationTerm" . }}
+{{- if not (include "idempotency.isDuration" .) }}
   {{- fail (printf "can't read the duration %s: write a number and a unit (ms, s, m, h or d), such as \"60s\"" (toJson .)) }}
 {{- end }}
 {{- $units := dict "ns" 1e-9 "us" 1e-6 "ms" 1e-3 "s" 1 "m" 60 "h" 3600 "d" 86400 }}

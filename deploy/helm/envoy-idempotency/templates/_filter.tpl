@@ -26,10 +26,6 @@
   {{- $_ := set $service "token_env" "IDEMPOTENCY_STORE_TOKEN" }}
 {{- end }}
 {{- $redis := dict "cluster" (include "idempotency.storeCluster" .) "service" $service "format" "compact" }}
-{{- if (include "idempotency.postgres" . | fromJson).url }}
-  {{- /* The filter's own default leaves no time for a flush. */}}
-  {{- $_ := set $redis "timeout" "1s" }}
-{{- end }}
 {{- $config = mergeOverwrite (set $config "store" (dict "redis" $redis)) (deepCopy .Values.filter) }}
 {{- $rules := $config.rules | default list }}
 {{- range .Values.paths }}
@@ -41,7 +37,28 @@
     {{- $_ := set . "match" (merge (.match | default dict) (dict "hosts" $.Values.hosts)) }}
   {{- end }}
 {{- end }}
-{{- set $config "rules" $rules | toJson }}
+{{- $_ := set $config "rules" $rules }}
+{{- if and (include "idempotency.postgres" . | fromJson).url (not (hasKey $config.store.redis "timeout")) }}
+  {{- $_ := set $config.store.redis "timeout" (include "idempotency.sqlTimeout" $config) }}
+{{- end }}
+{{- toJson $config }}
+{{- end }}
+
+{{/* Takes the filter's configuration. The store's timeout that `protect` would choose for PostgreSQL, but at least a second. */}}
+{{- define "idempotency.sqlTimeout" -}}
+{{- $seconds := ternary 1 4 (eq (toString (coalesce .on_store_error .onStoreError)) "allow") }}
+{{- $defaults := .defaults | default dict }}
+{{- range .rules }}
+  {{- with coalesce .lock_ttl .lockTtl $defaults.lock_ttl $defaults.lockTtl }}
+    {{- $seconds = min $seconds (div (include "idempotency.secondsOrZero" .) 4) }}
+  {{- end }}
+  {{- if eq (toString (coalesce .in_flight .inFlight $defaults.in_flight $defaults.inFlight)) "wait" }}
+    {{- with coalesce .wait_timeout .waitTimeout $defaults.wait_timeout $defaults.waitTimeout }}
+      {{- $seconds = min $seconds (include "idempotency.secondsOrZero" .) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- max $seconds 1 }}s
 {{- end }}
 
 {{/* The configuration for the record commands in the store's pods, as JSON: the filter's, with the way to the records. */}}
