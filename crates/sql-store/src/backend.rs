@@ -45,6 +45,11 @@ pub trait Backend: Send {
     /// The ways in which it can lose records or outgrow `limit` at the moment, each as a sentence
     /// about "it".
     fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error>;
+
+    /// Whether each commit waits for a standby. `None` if it is no server.
+    fn has_synchronous_commits(&mut self) -> Result<Option<bool>, Error> {
+        Ok(None)
+    }
 }
 
 /// A row to read.

@@ -24,8 +24,6 @@ use crate::wire::{Call, encode_description, encode_reply};
 /// them.
 const MAX_BATCH_CALLS: usize = 256;
 const MAX_BATCH_BYTES: usize = 32 << 20;
-/// How often the risks are looked at, since a setting or another session can add one at any time.
-const RISKS_PAUSE: Duration = Duration::from_secs(10);
 /// Every worker of every Envoy asks for the size, so one measurement serves for this long.
 const FILL_MAX_AGE: Duration = Duration::from_secs(2);
 /// How often the room is checked and expired rows are deleted, unless there are more of them.
@@ -38,6 +36,10 @@ const ROW_BYTES: usize = 256;
 const SWEEP_ROWS: usize = 256;
 /// The least time between two attempts to connect.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+const STANDBY_LOST: &str = "its commits no longer wait for a synchronous standby, so a failover can lose records, and their \
+    keys run again: set synchronous_standby_names again";
+const STANDBY_GAINED: &str = "its commits wait for a synchronous standby from now on";
 
 /// Connects to the database. It must not create one, which would be an empty store.
 pub type Reopen = Box<dyn FnMut() -> Result<Box<dyn Backend>, Error> + Send>;
@@ -80,7 +82,7 @@ struct Health {
     lack_of_room: Option<String>,
     /// Since when the thread has been waiting for the database.
     busy_since: Option<Instant>,
-    /// All risks so far, and those of them that nobody has been told.
+    /// The present risks, and those that nobody has been told.
     risks: BTreeSet<String>,
     new_risks: Vec<String>,
 }
@@ -89,7 +91,7 @@ struct Worker {
     backend: Option<Box<dyn Backend>>,
     reopen: Reopen,
     next_attempt: Instant,
-    next_risks: Instant,
+    has_synchronous_commits: Option<bool>,
     size_limit: Option<u64>,
     fill: Fill,
     next_fill: Instant,
@@ -110,14 +112,8 @@ impl Engine {
         let (calls, queue) = mpsc::channel();
         let health = Arc::default();
 
-        // A caller that passes a connection has just read its risks, so the first check can wait.
-        let risks_pause = if backend.is_some() {
-            RISKS_PAUSE
-        } else {
-            Duration::ZERO
-        };
         let worker = Worker {
-            next_risks: Instant::now() + risks_pause,
+            has_synchronous_commits: None,
             backend,
             reopen,
             next_attempt: Instant::now(),
@@ -172,14 +168,17 @@ impl Engine {
         lock(&self.health).has_written
     }
 
-    /// The risks that have come up since the last call, each once in the life of the process.
+    /// The risks that have come up since the last call. One that has gone can come up again.
     pub fn take_new_risks(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.health).new_risks)
     }
 
     /// Keeps `take_new_risks` from returning these risks, which the caller reports itself.
     pub(crate) fn mark_risks_reported(&self, risks: &[String]) {
-        lock(&self.health).risks.extend(risks.iter().cloned());
+        let mut health = lock(&self.health);
+        health.risks.extend(risks.iter().cloned());
+        // The thread may have been faster.
+        health.new_risks.retain(|risk| !risks.contains(risk));
     }
 
     /// Why requests get 503 at the moment, if they do.
@@ -301,7 +300,12 @@ impl Worker {
 
         // A read of no rows returns only the time.
         let (_, now) = backend.read(&[])?;
-        Ok(encode_description(nonce, now.store, self.fill))
+        Ok(encode_description(
+            nonce,
+            now.store,
+            self.fill,
+            self.has_synchronous_commits,
+        ))
     }
 
     /// Does the periodic upkeep: checks the room, probes the database if its health is in doubt,
@@ -309,6 +313,7 @@ impl Worker {
     /// whether all expired rows are gone.
     fn tick(&mut self, backend: &mut dyn Backend) -> Result<bool, Error> {
         self.refresh_lack_of_room(backend)?;
+        self.refresh_commit_mode(backend)?;
 
         // Only a successful write makes the store ready or clears a failure, and no request may
         // come to make one. A probe is such a write: it commits a row even if there is no record.
@@ -342,17 +347,31 @@ impl Worker {
         Ok(())
     }
 
-    /// Queues the risks that are new for `Engine::take_new_risks`, if a check is due.
-    fn collect_new_risks(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
-        if Instant::now() < self.next_risks {
-            return Ok(());
-        }
-        self.next_risks = Instant::now() + RISKS_PAUSE;
+    /// Asks whether commits wait for a standby, and queues each change for `Engine::take_new_risks`.
+    fn refresh_commit_mode(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
+        let current = backend.has_synchronous_commits()?;
+        let previous = std::mem::replace(&mut self.has_synchronous_commits, current);
 
-        let mut found = backend.risks(self.size_limit)?;
+        let change = match (previous, current) {
+            (Some(true), Some(false)) => STANDBY_LOST,
+            (Some(false), Some(true)) => STANDBY_GAINED,
+            _ => return Ok(()),
+        };
+        lock(&self.health).new_risks.push(change.to_owned());
+        Ok(())
+    }
+
+    /// Queues the risks that are new for `Engine::take_new_risks`.
+    fn collect_new_risks(&self, backend: &mut dyn Backend) -> Result<(), Error> {
+        let found = backend.risks(self.size_limit)?;
+
         let mut health = lock(&self.health);
-        found.retain(|risk| health.risks.insert(risk.clone()));
-        health.new_risks.extend(found);
+        for risk in &found {
+            if !health.risks.contains(risk) {
+                health.new_risks.push(risk.clone());
+            }
+        }
+        health.risks = found.into_iter().collect();
         Ok(())
     }
 

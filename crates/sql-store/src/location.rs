@@ -153,7 +153,7 @@ fn serve_postgres(
     purpose: Purpose,
     size_limit: Option<u64>,
 ) -> Result<Opened, Error> {
-    let mut connector = postgres::Connector::new(server.clone(), ENGINE_TIMEOUT);
+    let mut connector = postgres::Connector::new(server.clone(), ENGINE_TIMEOUT, size_limit);
     let mut first = match connector.connect() {
         Ok(connection) => Some(connection),
         Err(error) if purpose == Purpose::Run || error.kind == ErrorKind::Invalid => {

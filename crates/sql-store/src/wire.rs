@@ -12,6 +12,7 @@ use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::{hex, parse_hex};
 use idempotency::store::redis::MAX_RESPONSE_BYTES;
 use idempotency::store::redis::command::ABSENT;
+use idempotency::store::redis::eviction::{ASYNCHRONOUS, SYNCHRONOUS};
 use idempotency::store::redis::resp::{push_bulk, push_length};
 
 use crate::batch::Job;
@@ -185,15 +186,23 @@ fn parse_write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<R
 
 /// Encodes the reply to the filter's eviction check. It describes a Redis of the database's size that
 /// evicts nothing, is no cluster, doesn't name its version, and flushes its writes.
-pub fn encode_description(nonce: u64, now: Timestamp, fill: Fill) -> Vec<u8> {
+pub fn encode_description(
+    nonce: u64,
+    now: Timestamp,
+    fill: Fill,
+    has_synchronous_commits: Option<bool>,
+) -> Vec<u8> {
     let limit = fill.limit.to_string();
     let used = fill.used.to_string();
+    let mut words = vec!["memory", &limit, "noeviction", "0", "", "1", &used];
 
-    frame(
-        nonce,
-        now,
-        &["memory", &limit, "noeviction", "0", "", "1", &used],
-    )
+    // The empty word stands for the `run_id` of Redis.
+    match has_synchronous_commits {
+        Some(true) => words.extend(["", SYNCHRONOUS]),
+        Some(false) => words.extend(["", ASYNCHRONOUS]),
+        None => {}
+    }
+    frame(nonce, now, &words)
 }
 
 /// Encodes a reply as RESP, as the Redis scripts would give it.

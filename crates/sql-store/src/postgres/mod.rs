@@ -5,12 +5,15 @@
 //! read or a swap of one row has a simpler statement, with the same safeguards.
 
 mod clock;
+mod connector;
+mod monitor;
 mod options;
 mod risks;
 mod server;
 mod session;
 mod setup;
 mod size;
+mod stalls;
 mod sweep;
 mod tls;
 
@@ -24,8 +27,12 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, Type};
 
 use self::clock::Reading;
+pub use self::connector::Connector;
+use self::monitor::{Findings, Monitor};
 pub use self::server::{PASSWORD, Postgres};
 use self::session::{Failure, Parameter, Session};
+use self::size::Files;
+use self::stalls::HIDDEN_ACTIVITY;
 use self::sweep::{Sweeper, stored_expiry};
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};
@@ -49,6 +56,9 @@ const READ_ONE: Select<'_> = Select {
     columns: "version, expires, head, substr(response, $2, $3)",
     joined: "idempotency_v1.records ON key = $1",
 };
+/// `SETTINGS` makes each write wait for these standbys. Without senders, PostgreSQL ignores them.
+const IS_SYNCHRONOUS: &str = "SELECT current_setting('synchronous_standby_names') <> ''
+    AND current_setting('max_wal_senders') <> '0'";
 /// Keeps a deadline within the range of PostgreSQL's times.
 const MAX_WITHIN: Duration = Duration::from_secs(3600);
 /// A table without a primary key needs this once a publication has it.
@@ -68,53 +78,14 @@ struct Select<'a> {
 }
 
 pub struct Connection {
-    session: Session,
+    session: Arc<Session>,
     latest: Latest,
     sweeper: Sweeper,
+    /// Only a connection that serves payments has one.
+    monitor: Option<Monitor>,
+    is_activity_hidden: bool,
     /// Whether this connection has created the tables.
     pub is_new: bool,
-}
-
-/// Makes the connections of one engine.
-pub struct Connector {
-    server: Postgres,
-    timeout: Duration,
-    has_tried: bool,
-    has_connected: bool,
-    latest: Latest,
-}
-
-impl Connector {
-    pub fn new(server: Postgres, timeout: Duration) -> Self {
-        Self {
-            server,
-            timeout,
-            has_tried: false,
-            has_connected: false,
-            latest: Latest::default(),
-        }
-    }
-
-    /// Opens a connection. Only the first one may create the tables: if they are missing later, the
-    /// records are lost, which must not go unnoticed. A later one fails while a statement of an
-    /// earlier connection is stalled.
-    pub fn connect(&mut self) -> Result<Connection, Error> {
-        let has_tried = std::mem::replace(&mut self.has_tried, true);
-        let connection = Connection::open(&self.server, self.timeout, !self.has_connected)?;
-        if self.has_connected {
-            setup::refuse_while_stalled(&connection.session, self.timeout)?;
-        } else if has_tried && connection.is_new {
-            // The first attempt has failed, so the messages at startup could not report the new
-            // table.
-            log::info!("records are in {}, in a new table", self.server);
-        }
-
-        self.has_connected = true;
-        Ok(Connection {
-            latest: Arc::clone(&self.latest),
-            ..connection
-        })
-    }
 }
 
 pub fn has_table(server: &Postgres, timeout: Duration) -> Result<bool, Error> {
@@ -126,9 +97,11 @@ impl Connection {
         let session = Session::open(server, timeout)?;
         let is_new = setup::prepare(&session, server, may_create)?;
         Ok(Self {
-            session,
+            session: Arc::new(session),
             latest: Latest::default(),
             sweeper: Sweeper::default(),
+            monitor: None,
+            is_activity_hidden: false,
             is_new,
         })
     }
@@ -320,6 +293,22 @@ impl Connection {
         }))
     }
 
+    /// Returns the monitor's findings. Without a monitor, it takes a look itself.
+    fn findings(&self, size_limit: Option<u64>) -> Result<Findings, Error> {
+        if let Some(monitor) = &self.monitor {
+            return Ok(monitor.findings.clone());
+        }
+
+        let findings = Findings::new(size_limit);
+        findings.look(&self.session)?;
+        Ok(findings)
+    }
+
+    fn used_bytes(&self, size_limit: Option<u64>) -> Result<u64, Error> {
+        let files = Files::measure(&self.session)?;
+        Ok(self.findings(size_limit)?.used_bytes(files))
+    }
+
     fn query_number(&self, statement: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
         let rows = self.session.query(statement, parameters)?;
         let number: i64 = column(first(&rows)?, 0)?;
@@ -398,18 +387,15 @@ impl Backend for Connection {
     }
 
     fn fill(&mut self, limit: Option<u64>) -> Result<Fill, Error> {
-        // Far below the limit, it does no harm that reusable space counts as used.
-        let exact_from = limit.map_or(u64::MAX, |limit| limit / 4 * 3);
-
         Ok(Fill {
-            used: size::used_bytes(&self.session, exact_from)?,
+            used: self.used_bytes(limit)?,
             limit: limit.unwrap_or_default(),
         })
     }
 
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {
         let Some(limit) = limit else { return Ok(None) };
-        if size::used_bytes(&self.session, limit)? < limit {
+        if self.used_bytes(Some(limit))? < limit {
             return Ok(None);
         }
 
@@ -420,7 +406,16 @@ impl Backend for Connection {
     }
 
     fn risks(&mut self, limit: Option<u64>) -> Result<Vec<String>, Error> {
-        risks::find(&self.session, limit)
+        let mut risks = self.findings(limit)?.risks();
+        if self.is_activity_hidden {
+            risks.push(HIDDEN_ACTIVITY.to_owned());
+        }
+        Ok(risks)
+    }
+
+    fn has_synchronous_commits(&mut self) -> Result<Option<bool>, Error> {
+        let rows = self.session.query(IS_SYNCHRONOUS, &[])?;
+        column(first(&rows)?, 0).map(Some)
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the store needs of a server and can't enforce. Each warning calls the server "it".
 
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::session::Session;
@@ -54,21 +55,57 @@ const RISKS: [(&str, &str); 9] = [
     ),
 ];
 
-/// Evaluates all conditions of `RISKS` in one query, and returns the sentences of those that hold.
+/// Returns the sentences of those `RISKS` that hold, and of each that the user may not check.
 pub fn find(session: &Session, size_limit: Option<u64>) -> Result<Vec<String>, Error> {
-    let conditions = RISKS.map(|(condition, _)| condition).join(", ");
+    if let Ok(found) = evaluate(session, &RISKS, size_limit)? {
+        return Ok(found);
+    }
+
+    let mut found = Vec::new();
+    for risk @ (_, sentence) in RISKS {
+        match evaluate(session, &[risk], size_limit)? {
+            Ok(holding) => found.extend(holding),
+            Err(Denied(error)) => {
+                let subject = sentence.split([',', '.', ':']).next().unwrap_or(sentence);
+                found.push(format!("the store can't check whether {subject} ({error})"));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// An administrator has hidden a view or a function that a condition needs.
+struct Denied(Error);
+
+/// Evaluates these conditions in one query, and returns the sentences of those that hold.
+fn evaluate(
+    session: &Session,
+    risks: &[(&str, &str)],
+    size_limit: Option<u64>,
+) -> Result<Result<Vec<String>, Denied>, Error> {
+    let conditions: Vec<&str> = risks.iter().map(|(condition, _)| *condition).collect();
     let statement = format!(
-        "SELECT {conditions} FROM pg_class AS records, pg_class AS clock
-        WHERE records.oid = 'idempotency_v1.records'::regclass AND clock.oid = 'idempotency_v1.clock'::regclass"
+        "SELECT {} FROM pg_class AS records, pg_class AS clock
+        WHERE records.oid = 'idempotency_v1.records'::regclass AND clock.oid = 'idempotency_v1.clock'::regclass",
+        conditions.join(", ")
     );
-    let rows = session.query(&statement, &[(&size_limit.map(signed), Type::INT8)])?;
+
+    let limit = size_limit.map(signed);
+    let rows = match session.read_only(|session| session.query(&statement, &[(&limit, Type::INT8)]))
+    {
+        Ok(rows) => rows,
+        Err(failure) if failure.state == Some(SqlState::INSUFFICIENT_PRIVILEGE) => {
+            return Ok(Err(Denied(failure.error)));
+        }
+        Err(failure) => return Err(failure.into()),
+    };
     let row = first(&rows)?;
 
     let mut found = Vec::new();
-    for (index, (_, risk)) in RISKS.iter().enumerate() {
+    for (index, (_, risk)) in risks.iter().enumerate() {
         if column(row, index) == Ok(true) {
             found.push((*risk).to_owned());
         }
     }
-    Ok(found)
+    Ok(Ok(found))
 }

@@ -1,7 +1,7 @@
 //! One connection, with a time limit on each statement.
 //!
-//! A statement is unnamed and its own transaction, and sets nothing beyond it, so a pooler may give
-//! each to another server.
+//! A statement is unnamed, and sets nothing beyond its transaction, so a pooler may give each
+//! transaction to another server.
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
@@ -33,6 +33,12 @@ const CONFLICTS: [SqlState; 4] = [
     SqlState::DIVISION_BY_ZERO,
 ];
 
+/// The server ends a look by itself, so that no process of it stays behind after a timeout.
+const BEGIN_READ_ONLY: &str =
+    "BEGIN READ ONLY; SET LOCAL lock_timeout = '1s'; SET LOCAL statement_timeout = '25s'";
+/// How long to wait for the end of a statement that has timed out earlier.
+const STALL_POLL: Duration = Duration::from_millis(500);
+
 pub const NO_PRIMARY_KEY: &str = "the table idempotency_v1.records has no primary key. If a restore is running, wait for its \
                                   end, and otherwise see docs/deploy/sql.md#backup-and-restore";
 
@@ -43,6 +49,7 @@ pub struct Session {
     timeout: Duration,
     /// Whether the server has sent a warning since the last statement began.
     was_warned: Arc<AtomicBool>,
+    has_written: AtomicBool,
 }
 
 /// A statement that has failed.
@@ -76,6 +83,7 @@ impl Session {
             name,
             timeout,
             was_warned,
+            has_written: AtomicBool::new(false),
         })
     }
 
@@ -118,7 +126,31 @@ impl Session {
             });
         }
 
+        self.has_written.store(true, Ordering::Relaxed);
         Ok(rows)
+    }
+
+    pub fn has_written(&self) -> bool {
+        self.has_written.load(Ordering::Relaxed)
+    }
+
+    /// Whether the server is still at an earlier statement, or is silent.
+    pub fn is_stalled(&self) -> bool {
+        self.runtime.block_on(async {
+            let nothing = self.client.batch_execute("");
+            tokio::time::timeout(STALL_POLL, nothing).await.is_err()
+        })
+    }
+
+    /// Runs the statements of `look` in a transaction that can change nothing.
+    pub fn read_only<T, E: From<Failure>>(
+        &self,
+        look: impl FnOnce(&Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.run_script(BEGIN_READ_ONLY)?;
+        let found = look(self);
+        self.run_script("ROLLBACK")?;
+        found
     }
 
     /// Runs several statements as one transaction.

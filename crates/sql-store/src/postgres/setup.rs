@@ -1,9 +1,6 @@
 //! Finds or creates the tables.
 
-use std::time::Duration;
-
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::Type;
 
 use super::server::Postgres;
 use super::session::{Failure, NO_PRIMARY_KEY, Session};
@@ -33,11 +30,6 @@ const HIDDEN_ROWS: &str = "row-level security hides the store's rows from this u
                            ALTER TABLE idempotency_v1.clock DISABLE ROW LEVEL SECURITY";
 
 const CLOCK_ROW: &str = "SELECT correction FROM idempotency_v1.clock LIMIT 1";
-
-/// What a statement of an instance has been waiting for since more than `$1` seconds.
-const STALLED: &str = "SELECT lower(wait_event) FROM pg_stat_activity
-    WHERE usename = current_user AND datname = current_database() AND application_name = current_setting('application_name')
-    AND lower(wait_event) IN ('syncrep', 'walsync', 'walwrite', 'relation') AND query_start < now() - $1 * interval '1 second'";
 
 pub fn has_table(session: &Session) -> Result<bool, Error> {
     column(first(&session.query(INSPECT, &[])?)?, 0)
@@ -110,26 +102,6 @@ pub fn missing_clock(session: &Session) -> Error {
 fn has_row_security(session: &Session) -> Result<bool, Error> {
     let rows = session.query(HAS_ROW_SECURITY, &[])?;
     column(first(&rows)?, 0)
-}
-
-/// Fails while an earlier statement of this application is still waiting in the server. The
-/// server's process goes on waiting when its client has given up, so one more after each timeout
-/// would use up `max_connections`.
-pub fn refuse_while_stalled(session: &Session, timeout: Duration) -> Result<(), Error> {
-    let rows = session.query(STALLED, &[(&(timeout.as_secs_f64() / 2.0), Type::FLOAT8)])?;
-    let Some(row) = rows.first() else {
-        return Ok(());
-    };
-
-    let cause = match column(row, 0)? {
-        "syncrep" => "a synchronous standby",
-        "relation" => "a lock on the table",
-        _ => "the disk",
-    };
-    Err(Error::unavailable(format!(
-        "{}: an earlier statement still waits for {cause}",
-        session.name()
-    )))
 }
 
 /// Creates the tables. Returns `false` if another instance has just done so.

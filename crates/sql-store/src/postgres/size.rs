@@ -18,22 +18,40 @@ const SAMPLED_BYTES: f64 = 4e6;
 /// Files whose live rows take this share of them count as fully used.
 const FULL_DENSITY: f64 = 0.75;
 
-/// Returns the size of the table's files. From `exact_from` bytes on, it reads a sample of the rows,
-/// and leaves out the space that can be reused.
-pub fn used_bytes(session: &Session, exact_from: u64) -> Result<u64, Error> {
-    let sizes = session.query(SIZE, &[])?;
-    let file_bytes: i64 = column(first(&sizes)?, 0)?;
-    let file_bytes = file_bytes.unsigned_abs();
-    if file_bytes < exact_from {
-        return Ok(file_bytes);
+/// The size of the table's files, which PostgreSQL knows without reading them.
+#[derive(Debug, Clone, Copy)]
+pub struct Files {
+    pub bytes: u64,
+    heap_bytes: u64,
+}
+
+impl Files {
+    pub fn measure(session: &Session) -> Result<Self, Error> {
+        let sizes = session.query(SIZE, &[])?;
+        let row = first(&sizes)?;
+
+        Ok(Self {
+            bytes: column::<i64>(row, 0)?.unsigned_abs(),
+            heap_bytes: column::<i64>(row, 1)?.unsigned_abs(),
+        })
     }
 
-    let heap_bytes: i64 = column(first(&sizes)?, 1)?;
-    let share = (SAMPLED_BYTES / heap_bytes.max(1) as f64).min(1.0);
-    let percent = (share * 100.0) as f32;
-    let sample = session.query(SAMPLE, &[(&percent, Type::FLOAT4)])?;
-    let sampled_bytes: i64 = column(first(&sample)?, 0)?;
+    /// Far below the limit, it does no harm that reusable space counts as used.
+    pub fn are_close_to(self, limit: Option<u64>) -> bool {
+        limit.is_some_and(|limit| self.bytes >= limit / 4 * 3)
+    }
 
-    let live_bytes = sampled_bytes as f64 / share;
-    Ok(file_bytes.min((live_bytes / FULL_DENSITY) as u64))
+    /// Estimates how many of these bytes new rows can reuse. It reads a sample of the rows, which
+    /// takes seconds on a slow disk.
+    pub fn sample_reusable_bytes(self, session: &Session) -> Result<u64, Error> {
+        let share = (SAMPLED_BYTES / self.heap_bytes.max(1) as f64).min(1.0);
+        let percent = (share * 100.0) as f32;
+        let sample = session.query(SAMPLE, &[(&percent, Type::FLOAT4)])?;
+        let sampled_bytes: i64 = column(first(&sample)?, 0)?;
+
+        let live_bytes = sampled_bytes as f64 / share;
+        Ok(self
+            .bytes
+            .saturating_sub((live_bytes / FULL_DENSITY) as u64))
+    }
 }
