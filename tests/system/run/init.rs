@@ -292,10 +292,10 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
 }
 
 #[test]
-fn a_detached_rule_waits_for_two_thirds_of_its_shorter_timeout_and_at_most_20_seconds() {
+fn a_detached_rule_waits_for_two_thirds_of_its_shorter_timeout_and_at_most_10_seconds() {
     for (options, expected) in [
-        ("", Some("20s")),
-        ("--timeout 5m", Some("20s")),
+        ("", Some("10s")),
+        ("--timeout 5m", Some("10s")),
         ("--timeout 9s", Some("6s")),
         ("--execute-timeout 1s", Some("666ms")),
         ("--recipe slack --timeout 3s", Some("2s")),
