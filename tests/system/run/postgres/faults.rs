@@ -102,14 +102,19 @@ async fn locked_row(postgres: &Postgres, fixture: &mut PaymentsFixture) {
     handler.open();
     postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock')");
 
-    // The result waits for its row, and another key still runs.
+    // The result waits for its row, a duplicate waits for the result, and another key still runs.
+    let duplicate = Client::connect(fixture.running.addr, Protocol::Http1)
+        .await
+        .start(&request)
+        .await
+        .unwrap();
     fixture.pay(new_payment("/pay").1).await;
-    assert!([409, 503].contains(&fixture.running.ask(&request).await.status));
 
     postgres.release();
-    fixture
-        .assert_replayed(&request, &pending.finish().await.unwrap())
-        .await;
+    let first = pending.finish().await.unwrap();
+    let answer = duplicate.finish().await.unwrap();
+    assert!(answer.replays(&first) || answer.status == 503, "{answer:?}");
+    fixture.assert_replayed(&request, &first).await;
 }
 
 /// A claim whose request has got 503 is not written when the lock ends.
