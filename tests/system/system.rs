@@ -15,6 +15,7 @@ mod console;
 mod guide;
 mod history;
 mod install;
+mod postgres;
 mod protect;
 mod records;
 mod run;

@@ -137,10 +137,32 @@ async fn sealed_and_large_responses_races_and_quotas_work_on_a_file() {
 }
 
 mod postgres {
+    use testkit::{FakeService, PATIENCE, Postgres, StoreService, assert_runs_once};
+
+    /// The reply with the size also says whether commits are synchronous, which no module up to
+    /// 0.10.0 expects.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_newest_module_shows_the_size_of_the_store() {
+        let build = *crate::ON_A_DATABASE.last().unwrap();
+        let server = Postgres::start();
+        let mut command = StoreService::command_on(&server.url());
+        command.arg("--store-limit=64MiB");
+        let service = StoreService::ready(command).await;
+        let fake_service = FakeService::start().await;
+        let envoy = super::envoy(build, "compact", &service, &fake_service).await;
+
+        assert_runs_once(&envoy, &fake_service, "/pay").await;
+
+        envoy.wait_metric("capacity.store_bytes", 1, PATIENCE).await;
+        assert_eq!(envoy.metric("capacity.store_bytes_limit").await, 64 << 20);
+        assert_eq!(envoy.metric("redis.eviction_unknown").await, 0);
+        envoy.assert_sound().await;
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn sealed_and_large_responses_races_and_quotas_work() {
         for build in crate::ON_A_DATABASE {
-            let server = testkit::Postgres::start();
+            let server = Postgres::start();
             super::assert_each_key_runs_once(build, &server.url()).await;
         }
     }

@@ -364,7 +364,7 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
         let rendered = resources(target, ON_POSTGRES);
         assert_eq!(
             validated(&rendered).unwrap()["store"]["redis"]["timeout"],
-            "1s",
+            "4s",
             "{target}"
         );
 
@@ -410,6 +410,48 @@ fn assert_each_secret_is_mounted(pod: &Value) {
             [&mount["name"], &json!(secret)]
         );
     }
+}
+
+/// `validated` is strict, so none of these timeouts gets a warning.
+#[test]
+fn with_postgresql_the_timeout_is_shorter_where_the_settings_demand_it() {
+    let rule =
+        json!({"name": "refunds", "match": {"path": {"prefix": "/refunds"}}, "lock_ttl": "9s"});
+    #[rustfmt::skip]
+    let rows = [
+        (json!({"defaults": {"lock_ttl": "16s"}}), "4s"),
+        (json!({"defaults": {"lock_ttl": "15s"}}), "3s"),
+        (json!({"defaults": {"lock_ttl": "15500ms"}}), "3s"),
+        (json!({"defaults": {"lock_ttl": "5s"}}), "1s"),
+        (json!({"rules": [rule]}), "2s"),
+        (json!({"defaults": {"in_flight": "wait", "wait_timeout": "2500ms"}}), "2s"),
+    ];
+
+    for (filter, expected) in rows {
+        let rendered = resources("istio-gateway", &on_postgres(&json!({"filter": filter})));
+        let validated = validated(&rendered).unwrap_or_else(|error| panic!("{filter}: {error}"));
+
+        assert_eq!(validated["store"]["redis"]["timeout"], expected, "{filter}");
+    }
+}
+
+/// `allow` itself gets a warning, so this doesn't run the Job.
+#[test]
+fn with_postgresql_and_on_store_error_allow_the_timeout_is_one_second() {
+    let values = on_postgres(&json!({"filter": {"on_store_error": "allow"}}));
+    let rendered = resources("istio-gateway", &values);
+
+    let annotation =
+        &pod_of(&rendered, "Job")["metadata"]["annotations"]["envoy-idempotency/filter"];
+    let filter: Value = serde_json::from_str(annotation.as_str().unwrap()).unwrap();
+    assert_eq!(filter["store"]["redis"]["timeout"], "1s");
+}
+
+#[test]
+fn with_redis_the_chart_sets_no_timeout() {
+    let filter = validated(&resources("istio-gateway", "{}")).unwrap();
+
+    assert_eq!(filter["store"]["redis"].get("timeout"), None);
 }
 
 #[test]
