@@ -44,18 +44,28 @@ impl Certificate {
         }
     }
 
-    /// Returns whether the subject's common name matches the server's `name`. As in curl, the
-    /// common name counts only without alternative names, and `*` stands for one label.
-    pub fn has_common_name(&self, name: &ServerName<'_>) -> bool {
+    /// Returns the subject's common name. As in curl, it counts only without alternative names.
+    fn common_name(&self) -> Option<&[u8]> {
         if !matches!(self.0.get::<SubjectAltName>(), Ok(None)) {
-            return false;
+            return None;
         }
 
         let mut attributes = self.0.subject.0.iter().flat_map(|part| part.0.iter());
-        let Some(attribute) = attributes.find(|attribute| attribute.oid == COMMON_NAME) else {
+        let attribute = attributes.find(|attribute| attribute.oid == COMMON_NAME)?;
+        Some(attribute.value.value())
+    }
+
+    /// Returns the common name if OpenSSL takes it for a host: a valid name with a dot.
+    pub fn host_in_common_name(&self) -> Option<&str> {
+        let name = str::from_utf8(self.common_name()?).ok()?;
+        (name.contains('.') && ServerName::try_from(name).is_ok()).then_some(name)
+    }
+
+    /// Returns whether the common name matches the server's `name`. A `*` stands for one label.
+    pub fn has_common_name(&self, name: &ServerName<'_>) -> bool {
+        let Some(common_name) = self.common_name() else {
             return false;
         };
-        let common_name = attribute.value.value();
 
         let name = name.to_str();
         if common_name.eq_ignore_ascii_case(name.as_bytes()) {

@@ -98,6 +98,8 @@ pub fn advice(faults: &[TlsFault]) -> String {
     } else if faults.contains(&TlsFault::CaAsServer) {
         ": the server's certificate is that of a CA. If it is self-signed, trust that very file"
             .to_owned()
+    } else if faults.contains(&TlsFault::NameNotPermitted) {
+        ": the name constraints of its CA don't permit the server's name. Use a certificate from a CA that may sign for that name".to_owned()
     } else if faults.contains(&TlsFault::UnsupportedVersion) {
         ": a certificate of X.509 version 1 can't be checked against its CA. Sign it again with a subjectAltName".to_owned()
     } else {

@@ -12,6 +12,8 @@ pub enum TlsFault {
     Untrusted,
     /// The server's certificate is for another name.
     WrongName,
+    /// The name constraints of a CA don't permit a name of the server's certificate.
+    NameNotPermitted,
     /// The server's certificate is that of a CA.
     CaAsServer,
     /// A certificate is older than X.509 version 3.
@@ -63,6 +65,7 @@ impl TlsFault {
             }
             CertificateError::Other(OtherError(cause)) => match cause.downcast_ref() {
                 Some(webpki::Error::CaUsedAsEndEntity) => Some(Self::CaAsServer),
+                Some(webpki::Error::NameConstraintViolation) => Some(Self::NameNotPermitted),
                 Some(webpki::Error::UnsupportedCertVersion) => Some(Self::UnsupportedVersion),
                 _ => None,
             },

@@ -2,6 +2,7 @@
 
 mod certificate;
 mod client;
+mod constraints;
 mod fault;
 mod verifier;
 

@@ -1,5 +1,7 @@
 //! Checks a server's certificate. Unlike rustls alone, it can trust a self-signed one of any kind.
 
+use std::sync::Arc;
+
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{
@@ -8,21 +10,21 @@ use rustls::crypto::{
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use super::certificate::Certificate;
-use super::provider;
+use super::{constraints, provider};
 
 /// What the server's certificate must have.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Verification {
     None,
-    /// A trusted CA, with any name.
+    /// A trusted CA, with any name that the CA may certify.
     Ca,
     /// A trusted CA and the host's name, which may be its common name, as in libpq.
     CommonName,
-    /// A trusted CA and the host's name. The common name counts only in a pinned certificate,
-    /// because a CA's name constraints are not checked against it.
+    /// A trusted CA and the host's name. The common name counts only in a pinned certificate.
     #[default]
     Name,
 }
@@ -69,6 +71,62 @@ impl Verifier {
             .ok()
             .filter(Certificate::is_self_issued)
     }
+
+    /// Returns the host that a certificate has only as its common name, if `verification` accepts
+    /// such a certificate.
+    fn host_to_constrain(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        name: &ServerName<'_>,
+    ) -> Option<String> {
+        let certificate = Certificate::parse(end_entity).ok()?;
+
+        match self.verification {
+            Verification::None | Verification::Name => None,
+            Verification::Ca => certificate.host_in_common_name().map(str::to_owned),
+            Verification::CommonName => certificate
+                .has_common_name(name)
+                .then(|| name.to_str().into_owned()),
+        }
+    }
+
+    /// Fails unless a chain leads to a trusted CA, and its name constraints permit the common name.
+    fn check_chain(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        verify_server_cert_signed_by_trust_anchor(
+            &ParsedCertificate::try_from(end_entity)?,
+            &self.roots,
+            intermediates,
+            now,
+            self.algorithms.all,
+        )?;
+
+        let Some(host) = self.host_to_constrain(end_entity, name) else {
+            return Ok(());
+        };
+
+        // rustls doesn't return the chain that it has found, so webpki searches again.
+        let to_rustls = |error: webpki::Error| CertificateError::Other(OtherError(Arc::new(error)));
+        let permits_host = |chain: &VerifiedPath<'_>| constraints::check_chain(chain, &host);
+        let end_entity = EndEntityCert::try_from(end_entity).map_err(to_rustls)?;
+        end_entity
+            .verify_for_usage(
+                self.algorithms.all,
+                &self.roots.roots,
+                intermediates,
+                now,
+                KeyUsage::server_auth(),
+                None,
+                Some(&permits_host),
+            )
+            .map_err(to_rustls)?;
+        Ok(())
+    }
 }
 
 /// Fails unless the certificate is for `name`.
@@ -105,13 +163,7 @@ impl ServerCertVerifier for Verifier {
         let pinned = self.pinned(end_entity);
         match &pinned {
             Some(certificate) => certificate.check_time(now)?,
-            None => verify_server_cert_signed_by_trust_anchor(
-                &ParsedCertificate::try_from(end_entity)?,
-                &self.roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )?,
+            None => self.check_chain(end_entity, intermediates, name, now)?,
         }
 
         match self.verification {

@@ -194,6 +194,68 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         .expect(exit::UNREACHABLE, "UnknownIssuer");
 }
 
+/// Makes the CA `root`, a CA below it, and below that the certificate `server`, whose only name is
+/// its common name. The arguments are that name, and the name constraints of the two CAs.
+const CHAIN: &str = r#"
+new() { name=$1; subject=$2; shift 2; openssl req -new -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout "$name.key" -subj "/CN=$subject" "$@"; }
+sign() { printf '%s\n' "$3" "$4" | openssl x509 -req -in "$1.csr" -CA "$2.crt" -CAkey "$2.key" -CAcreateserial -extfile /dev/stdin -out "$1.crt"; }
+new root root -x509 -out root.crt ${2:+-addext "nameConstraints=critical,$2"}
+new middle middle -out middle.csr
+sign middle root basicConstraints=critical,CA:TRUE "${3:+nameConstraints=critical,$3}"
+new server "$1" -out server.csr
+sign server middle basicConstraints=CA:FALSE ""
+cat middle.crt >> server.crt
+chmod a+rx . ./*.crt
+"#;
+
+#[test]
+fn a_common_name_must_meet_the_name_constraints_of_each_ca() {
+    use Both::{Connect, Differ, Refuse};
+    let mut postgres = serve_with(&Tls::new("DNS:db.test"), &[]);
+    let port = postgres.addr().port();
+    // OpenSSL checks a common name only if it looks like a DNS name with a dot, and only against
+    // constraints on DNS names. The command also checks an address against ranges of addresses,
+    // and under `verify-full` it checks every host.
+    let stricter = Differ("name constraints");
+
+    // The common name, the constraints of the root and of the CA below it, the host, and what
+    // happens under `verify-full` and under `verify-ca`.
+    #[rustfmt::skip]
+    let rows = [
+        ("db.test", "", "", "db.test", Connect, Connect),
+        ("db.test", "permitted;DNS:other.test", "", "db.test", Refuse, Refuse),
+        ("db.test", "", "permitted;DNS:other.test", "db.test", Refuse, Refuse),
+        ("db.test", "permitted;DNS:test", "excluded;DNS:DB.test", "db.test", Refuse, Refuse),
+        ("db.test", "permitted;DNS:.test", "permitted;DNS:a.test,permitted;DNS:db.test", "db.test", Connect, Connect),
+        ("db.test", "permitted;IP:10.0.0.0/255.0.0.0", "excluded;DNS:b.test", "db.test", Connect, Connect),
+        ("127.0.0.1", "permitted;DNS:other.test", "", "127.0.0.1", Refuse, Refuse),
+        ("127.0.0.1", "permitted;IP:127.0.0.0/255.0.0.0", "", "127.0.0.1", Connect, Connect),
+        ("127.0.0.1", "permitted;IP:10.0.0.0/255.0.0.0", "", "127.0.0.1", stricter, stricter),
+        ("*.db.test", "permitted;DNS:other.test", "", "a.db.test", stricter, Connect),
+        ("db", "permitted;DNS:other.test", "", "db", stricter, Connect),
+    ];
+
+    let mut wrong = Vec::new();
+    for (name, of_root, of_middle, host, full, ca) in rows {
+        let scratch = Scratch::new();
+        process::run(
+            Command::new("sh")
+                .args(["-ec", CHAIN, "sh", name, of_root, of_middle])
+                .current_dir(scratch.path()),
+        );
+        restart_with(&mut postgres, &scratch, "server", "1.3");
+
+        for (mode, both) in [("verify-full", full), ("verify-ca", ca)] {
+            let options = format!("hostaddr=127.0.0.1&sslmode={mode}&sslrootcert=root.crt");
+            let url = format!("postgres://postgres@{host}:{port}/postgres?{options}");
+            if let Some(errors) = mismatch(&scratch, &url, both) {
+                wrong.push(format!("{name}, {of_root}, {of_middle}, {mode}: {errors}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
 /// Starts a server that has the store's tables, and the certificate of `tls`.
 fn serve_with(tls: &Tls, settings: &[&str]) -> Postgres {
     let mut postgres = Postgres::start_with(settings);
