@@ -2,6 +2,7 @@
 
 mod failover;
 mod faults;
+mod lost_claim;
 mod payments_fixture;
 mod psql;
 mod race;
