@@ -26,6 +26,8 @@ groups:
 
   - alert: IdempotencyStoreUnreachable
     # A share, so that one slow operation among thousands does not page; at least 5 in all, so that one of two does not.
+    # Those sums stay high for 5 minutes, so errors must also keep coming: in the last minute, or between the last two scrapes.
+    # They do even in a quiet shop, because the filter keeps trying to release the key of a refused request.
     expr: |
       rate(idempotency_store_errors[5m])
         / (
@@ -34,7 +36,8 @@ groups:
           + rate(idempotency_not_kept_replies[5m]) + rate(idempotency_shadow_executed[5m])
         ) > 0.05
       and increase(idempotency_store_errors[5m]) >= 5
-    for: 1m
+      and (idempotency_store_errors > idempotency_store_errors offset 1m or irate(idempotency_store_errors[5m]) > 0)
+    for: 3m
     labels: { severity: critical }
     annotations:
       summary: 'The idempotency store does not answer {{ $labels.instance }}, or refuses writes'
@@ -365,6 +368,29 @@ groups:
       summary: 'The filter met something on {{ $labels.instance }} that it should not'
       description: 'unexpected_events or host_errors rose.'
       runbook_url: docs/runbooks/internal-errors.md
+
+# This rule reads a week of samples. In a group of its own, it can't delay the alerts above.
+- name: idempotency-postgres
+  rules:
+  - alert: IdempotencyCommitsNotSynchronous
+    # The gauge is also 0 until the store has answered, and so is the store's size. The first half finds an Envoy whose own
+    # commits were synchronous. The second is for a new pod, which has another address and so no history: commits were
+    # synchronous in its job, and now are for none of the job's Envoys.
+    expr: |
+      count by (job, namespace) (
+        idempotency_synchronous_commits == 0 and idempotency_capacity_store_bytes > 0
+        and max_over_time(idempotency_synchronous_commits[7d]) > 0
+      ) or (
+        count by (job, namespace) (idempotency_synchronous_commits == 0 and idempotency_capacity_store_bytes > 0)
+        and max by (job, namespace) (max_over_time(idempotency_synchronous_commits[7d])) > 0
+        unless max by (job, namespace) (idempotency_synchronous_commits) > 0
+      )
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: 'PostgreSQL no longer waits for a standby in the job {{ $labels.job }}'
+      description: 'Commits were synchronous within the last 7 days, and now are not. A failover can lose records, and their retries run again. Set synchronous_standby_names again. This alert ends by itself after 7 days, also if nobody does.'
+      runbook_url: docs/runbooks/commits-not-synchronous.md
 
 # These metrics are those of `idempotency settle` and `run --settle`. Without either, the group is silent.
 - name: idempotency-settle

@@ -109,6 +109,114 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyStoreUnreachable stays quiet
+  # A restart of 6 seconds, in a busy shop that is scraped every 15 seconds.
+  interval: 15s
+  input_series:
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+150x80' }
+  - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x40 400x39' }
+  - { series: 'idempotency_replayed{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_conflicts{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_mismatches{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x80' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}[20m])) or vector(0)
+    eval_time: 20m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyStoreUnreachable stays quiet
+  # A restart of 30 seconds in that shop.
+  interval: 15s
+  input_series:
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+150x40 6050 6050 6150+150x37' }
+  - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x40 700 1700 2000x37' }
+  - { series: 'idempotency_replayed{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_conflicts{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_mismatches{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x80' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}[20m])) or vector(0)
+    eval_time: 20m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyStoreUnreachable stays quiet
+  # A restart of 30 seconds, in a quiet shop that is scraped once a minute. One scrape falls into it.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+1x20' }
+  - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x10 15 30x8' }
+  - { series: 'idempotency_replayed{job="envoy",instance="a"}', values: '0x20' }
+  - { series: 'idempotency_conflicts{job="envoy",instance="a"}', values: '0x20' }
+  - { series: 'idempotency_mismatches{job="envoy",instance="a"}', values: '0x20' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x20' }
+  - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x20' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x20' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}[20m])) or vector(0)
+    eval_time: 20m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyStoreUnreachable stays quiet
+  # A failover of 105 seconds.
+  interval: 15s
+  input_series:
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+150x40 6000x6 6150+150x32' }
+  - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x40 1000+1000x7 8000x31' }
+  - { series: 'idempotency_replayed{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_conflicts{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_mismatches{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x80' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x80' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}[20m])) or vector(0)
+    eval_time: 20m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyStoreUnreachable fires
+  # An outage from minute 10 to minute 20 in the busy shop.
+  interval: 15s
+  input_series:
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+150x40 6000x39 6150+150x19' }
+  - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x40 1000+1000x39 40000x19' }
+  - { series: 'idempotency_replayed{job="envoy",instance="a"}', values: '0x100' }
+  - { series: 'idempotency_conflicts{job="envoy",instance="a"}', values: '0x100' }
+  - { series: 'idempotency_mismatches{job="envoy",instance="a"}', values: '0x100' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x100' }
+  - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x100' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x100' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
+    eval_time: 14m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+  - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
+    eval_time: 20m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+  - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyStoreUnreachable fires
+  # The same in the quiet shop. The errors are the attempts to release the key of one refused payment.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_executed{job="envoy",instance="a"}', values: '0+1x10 10x9 11+1x4' }
+  - { series: 'idempotency_store_errors{job="envoy",instance="a"}', values: '0x10 60+60x9 600x4' }
+  - { series: 'idempotency_replayed{job="envoy",instance="a"}', values: '0x25' }
+  - { series: 'idempotency_conflicts{job="envoy",instance="a"}', values: '0x25' }
+  - { series: 'idempotency_mismatches{job="envoy",instance="a"}', values: '0x25' }
+  - { series: 'idempotency_failed_replies{job="envoy",instance="a"}', values: '0x25' }
+  - { series: 'idempotency_not_kept_replies{job="envoy",instance="a"}', values: '0x25' }
+  - { series: 'idempotency_shadow_executed{job="envoy",instance="a"}', values: '0x25' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
+    eval_time: 14m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+  - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
+    eval_time: 20m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+  - expr: count(ALERTS{alertname="IdempotencyStoreUnreachable",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
 - name: IdempotencyStoreSlow fires
   interval: 1m
   input_series:
@@ -974,4 +1082,95 @@ tests:
   promql_expr_test:
   - expr: count(ALERTS{alertname="IdempotencySettleWithoutStore",alertstate="firing"}) or vector(0)
     eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyCommitsNotSynchronous fires
+  # The setting is cleared in minute 10, and set again in minute 30.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="a"}', values: '2x9 0x19 2x10' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '8192x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}) or vector(0)
+    eval_time: 14m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+  - expr: count(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}) or vector(0)
+    eval_time: 15m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+  - expr: count(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}) or vector(0)
+    eval_time: 29m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+  - expr: count(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}) or vector(0)
+    eval_time: 30m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyCommitsNotSynchronous fires
+  # Envoy restarts meanwhile.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="a"}', values: '2x9 0x9 stale _x3 0x180' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '8192x19 stale _x3 0 8192x179' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}) or vector(0)
+    eval_time: 3h
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyCommitsNotSynchronous fires
+  # A new pod with another address replaces the only one that has seen synchronous commits.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="a"}', values: '2x9 stale' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '8192x9 stale' }
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="b"}', values: '_x12 0x180' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="b"}', values: '_x12 0 8192x179' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}) or vector(0)
+    eval_time: 3h
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyCommitsNotSynchronous fires
+  # Another Envoy of the job has another PostgreSQL, which keeps its standby.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="a"}', values: '2x9 0x30' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '8192x40' }
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="b"}', values: '2x40' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="b"}', values: '8192x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}) or vector(0)
+    eval_time: 15m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyCommitsNotSynchronous stays quiet
+  # The setting is cleared for only four minutes.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="a"}', values: '2x9 0x3 2x26' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '8192x40' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}[40m])) or vector(0)
+    eval_time: 40m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyCommitsNotSynchronous stays quiet
+  # These stores never had a standby, unlike that of another Envoy in the job, in another job, or in another namespace.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="a"}', values: '2x40' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '8192x40' }
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="b"}', values: '0x40' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="b"}', values: '8192x40' }
+  - { series: 'idempotency_synchronous_commits{job="other",instance="c"}', values: '0x40' }
+  - { series: 'idempotency_capacity_store_bytes{job="other",instance="c"}', values: '8192x40' }
+  - { series: 'idempotency_synchronous_commits{job="envoy",namespace="other",instance="d"}', values: '0x40' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",namespace="other",instance="d"}', values: '8192x40' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}[40m])) or vector(0)
+    eval_time: 40m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyCommitsNotSynchronous stays quiet
+  # Neither a restarted Envoy nor a new pod can reach the store yet.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="a"}', values: '2x9 0x30' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '8192x9 0x30' }
+  - { series: 'idempotency_synchronous_commits{job="envoy",instance="b"}', values: '_x10 0x30' }
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="b"}', values: '_x10 0x30' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}[40m])) or vector(0)
+    eval_time: 40m
     exp_samples: [ { labels: '{}', value: 0 } ]

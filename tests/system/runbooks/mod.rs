@@ -6,6 +6,7 @@ mod capacity;
 mod decision;
 mod mesh_names;
 mod pause;
+mod postgres;
 mod settle;
 
 use std::collections::BTreeSet;
@@ -118,7 +119,7 @@ fn each_alert_has_a_test_case() {
         &LOST_RECORD_ALERTS,
         &LOST_WRITE_ALERTS,
         &BACKSTOP_ALERTS,
-        &[pause::ALERT],
+        &[pause::ALERT, postgres::ALERT],
         &settle::ALERTS,
         &capacity::ALERTS,
     ]
@@ -130,7 +131,7 @@ fn each_alert_has_a_test_case() {
 /// The alert rules with seconds in place of minutes.
 fn fast_alert_rules(directory: &std::path::Path) -> std::path::PathBuf {
     let mut rules = read("observability/alerts.yaml");
-    for window in ["3m", "5m", "7m", "10m", "15m"] {
+    for window in ["1m", "3m", "5m", "7m", "10m", "15m"] {
         rules = rules
             .replace(&format!("[{window}]"), &format!("[{WINDOW:?}]"))
             .replace(&format!("offset {window}"), &format!("offset {WINDOW:?}"));
