@@ -143,6 +143,11 @@ impl Postgres {
 
     /// Starts an asynchronous standby, whose name matches `synchronous_standby_names = '*'`.
     pub fn standby(&self) -> Postgres {
+        self.standby_named("standby")
+    }
+
+    /// Starts a standby that has this name in `synchronous_standby_names`.
+    pub fn standby_named(&self, name: &str) -> Postgres {
         let directory = own_directory();
         let mut backup = program("pg_basebackup", directory.path());
         backup.args([
@@ -152,7 +157,7 @@ impl Postgres {
             "--write-recovery-conf",
         ]);
         process::run(backup.args(["--pgdata=data", "--dbname", &self.url()]));
-        let standby = Postgres::serve(directory, &[]);
+        let standby = Postgres::serve(directory, &[&format!("cluster_name={name}")]);
         standby.wait_for("EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')");
         standby
     }

@@ -1,6 +1,7 @@
 //! `run` on a PostgreSQL primary whose commits wait for a synchronous standby.
 
 use testkit::cli::run;
+use testkit::files::read;
 use testkit::{Postgres, new_payment};
 
 use super::payments_fixture::PaymentsFixture;
@@ -43,6 +44,54 @@ async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     fixture.assert_refuses_new_keys().await;
     standby.sql("SELECT pg_promote()");
     fixture.assert_resumes().await;
+}
+
+/// Follows the manual's advice for `ANY 1` of two standbys, and then disregards it.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_standby_with_the_most_wal_is_safe_to_promote() {
+    let mut primary = Postgres::start();
+    let mut lagging = primary.standby_named("db2");
+    let mut current = primary.standby_named("db3");
+    primary.sql(&statement_after("<!-- standbys: any -->"));
+    primary.sql("SELECT pg_reload_conf()");
+    primary.wait_for("(SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum') = 2");
+
+    let mut fixture = PaymentsFixture::open(&format!(
+        "postgres://postgres@{},{},{}/postgres",
+        primary.addr(),
+        lagging.addr(),
+        current.addr()
+    ))
+    .await;
+    let written = primary.sql("SELECT pg_current_wal_lsn()");
+    lagging.wait_for(&format!("pg_last_wal_replay_lsn() >= '{written}'"));
+
+    // One standby is down, and a payment runs at its first attempt.
+    lagging.kill();
+    let (_, payment) = new_payment("/pay");
+    let first = fixture.running.ask(&payment).await;
+    assert!(first.ran(), "{first:?}");
+    fixture.assert_replayed(&payment, &first).await;
+
+    // The primary dies before that standby has caught up.
+    primary.kill();
+    lagging.restart();
+    assert!(received_wal(&current) > received_wal(&lagging));
+
+    // The standby with the most WAL has every record.
+    current.sql("SELECT pg_promote()");
+    fixture.assert_replayed(&payment, &first).await;
+    fixture.assert_resumes().await;
+
+    // The other standby lacks the payment that it has missed, although the setting names it too.
+    current.kill();
+    lagging.sql("SELECT pg_promote()");
+    let retry = fixture.decided(&payment).await;
+    assert!(retry.ran(), "{retry:?}");
+    assert_eq!(fixture.executions(&payment), 2);
+
+    let (earlier_payment, its_response) = fixture.first_payment();
+    fixture.assert_replayed(earlier_payment, its_response).await;
 }
 
 fn assert_a_standby_alone_is_refused(standby: &Postgres) {
@@ -88,4 +137,19 @@ async fn assert_an_unconfirmed_claim_does_not_run(fixture: &mut PaymentsFixture)
     fixture.running.wait_output("a standby may lack it").await;
     assert!([409, 503].contains(&fixture.running.ask(&request).await.status));
     assert_eq!(fixture.executions(&request), 0);
+}
+
+/// Asks a standby with the manual's query.
+fn received_wal(standby: &Postgres) -> u64 {
+    let query = statement_after("<!-- standbys: received -->");
+    standby.sql(&query).parse().unwrap()
+}
+
+/// Returns the block of SQL that follows this mark in the manual.
+fn statement_after(mark: &str) -> String {
+    let page = read("docs/deploy/sql.md");
+    let (_, rest) = page.split_once(&format!("{mark}\n```sql\n")).unwrap();
+    let (statement, _) = rest.split_once("```").unwrap();
+
+    statement.to_owned()
 }
