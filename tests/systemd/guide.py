@@ -10,6 +10,8 @@ from payments import await_service
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = "docs/deploy/envoy.md"
+# Our units don't know these names, so only the guide's step keeps the store running during a drain.
+STORE_UNITS = {"postgres": "postgresql-17.service", "redis": "redis6.service"}
 SETTINGS = "/etc/envoy-idempotency/settings/idempotency.yaml"
 # The machine's folder with deploy/, and the folder in which the reader begins.
 CLONE = "/opt"
@@ -33,7 +35,8 @@ def follow(machine: Machine, store: str) -> None:
     ]:
         machine.run(script, FIRST_FOLDER)
 
-    for step in ["unit", store, "enable"]:
+    machine.run(block("systemd: unit").replace("postgresql.service", STORE_UNITS[store]), CLONE)
+    for step in [store, "enable"]:
         machine.run(block(f"systemd: {step}"), CLONE)
     protect_and_restart(machine)
 
@@ -52,18 +55,23 @@ def block(mark: str, containing: str = "") -> str:
 
 
 def start_redis(machine: Machine) -> None:
-    """Starts Debian's unit, with the page's flags as its configuration."""
+    """Starts Debian's unit under another name, with the page's flags as its configuration."""
     command = " ".join(shlex.split(block("test/redis: start 6390").replace("\\\n", "")))
     settings = ["dir /var/lib/redis", *command.split(" --")[1:]]
     machine.path("/etc/redis/redis.conf").write_text("\n".join(settings))
-    machine.run("systemctl enable --now redis-server")
+    machine.run(f"""
+        sed '/^Alias=/d' /usr/lib/systemd/system/redis-server.service > /etc/systemd/system/{STORE_UNITS["redis"]}
+        systemctl enable --now {STORE_UNITS["redis"]}
+    """)
 
 
 def start_postgres(machine: Machine) -> None:
     # The page's administrator logs in without a password, but the store service must need one.
-    machine.run("""
-        pg_createcluster --port 5432 "$(ls -v /usr/lib/postgresql | tail -1)" main -o ssl=off
+    machine.run(f"""
+        version=$(ls -v /usr/lib/postgresql | tail -1)
+        pg_createcluster --port 5432 "$version" main -o ssl=off
         sed -i '1i host all postgres 127.0.0.1/32 trust' /etc/postgresql/*/main/pg_hba.conf
-        systemctl enable --now postgresql
+        sed "s/VERSION/$version/g" /opt/guest/postgresql.service > /etc/systemd/system/{STORE_UNITS["postgres"]}
+        systemctl enable --now {STORE_UNITS["postgres"]}
     """)
     machine.run(block("test/postgres: run", "CREATE USER"))

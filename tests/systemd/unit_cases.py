@@ -3,7 +3,7 @@
 import time
 
 from checks import expect, until
-from guide import SETTINGS, protect_and_restart
+from guide import SETTINGS, STORE_UNITS, protect_and_restart
 from machine import Machine
 from payments import (
     ADMIN_PORT,
@@ -19,6 +19,7 @@ from payments import (
 
 ENVOY = "envoy-idempotency.service"
 STORE_SERVICE = "envoy-idempotency-store.service"
+DATABASE = STORE_UNITS["postgres"]
 
 
 def payments_that_run_during_a_reboot_are_replayed(machine: Machine) -> str:
@@ -81,12 +82,12 @@ def a_stop_of_the_store_service_refuses_payments_but_blocks_none(machine: Machin
 
 
 def envoy_starts_while_the_database_is_down(machine: Machine) -> str:
-    machine.run(f"systemctl stop {ENVOY} {STORE_SERVICE} postgresql 'postgresql@*'; systemctl start {ENVOY}")
+    machine.run(f"systemctl stop {ENVOY} {STORE_SERVICE} {DATABASE}; systemctl start {ENVOY}")
     await_service()
     key = new_key()
     expect_refusal(machine, key)
 
-    machine.run("systemctl start postgresql")
+    machine.run(f"systemctl start {DATABASE}")
     began = time.monotonic()
     expect_recovery(machine, key)
     return f"payments ran {time.monotonic() - began:.1f} s after the database's start"

@@ -27,7 +27,6 @@ systemd-id128 new >etc/machine-id
 
 units=usr/lib/systemd/system
 cp -a /$units/{*.target,dbus.{service,socket},systemd-journald.{service,socket},systemd-{journal-flush,reboot}.service} $units/
-cp -a /$units/{redis-server,postgresql,postgresql@}.service $units/
-cp -a /$units-generators/postgresql-generator $units-generators/
+cp -a /$units/redis-server.service $units/
 mkdir $units/basic.target.wants
 ln -s ../{dbus,systemd-journald,systemd-journal-flush}.service $units/basic.target.wants/
