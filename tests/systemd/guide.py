@@ -10,6 +10,7 @@ from payments import await_service
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = "docs/deploy/envoy.md"
+SQL_PAGE = "docs/deploy/sql.md"
 # Our units don't know these names, so only the guide's step keeps the store running during a drain.
 STORE_UNITS = {"postgres": "postgresql-17.service", "redis": "redis6.service"}
 SETTINGS = "/etc/envoy-idempotency/settings/idempotency.yaml"
@@ -46,12 +47,12 @@ def protect_and_restart(machine: Machine) -> None:
     await_service()
 
 
-def block(mark: str, containing: str = "") -> str:
+def block(mark: str, containing: str = "", page: str = PAGE) -> str:
     """The first block of code that follows `<!-- MARK -->` and contains the text."""
-    for found in re.finditer(rf"<!-- {re.escape(mark)} -->\n```\w+\n((?:.*\n)*?)```", (ROOT / PAGE).read_text()):
+    for found in re.finditer(rf"<!-- {re.escape(mark)} -->\n```\w+\n((?:.*\n)*?)```", (ROOT / page).read_text()):
         if containing in found[1]:
             return found[1]
-    raise Failure(f"{PAGE} has no block {mark!r} with {containing!r}")
+    raise Failure(f"{page} has no block {mark!r} with {containing!r}")
 
 
 def start_redis(machine: Machine) -> None:

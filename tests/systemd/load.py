@@ -1,9 +1,9 @@
-"""A steady stream of orders, from clients that give up after two quick retries."""
+"""A steady stream of orders, by default from clients that give up after two quick retries."""
 
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -18,8 +18,17 @@ MAX_CLIENTS = 400
 Orders = dict[str, Future[Response]]
 
 
+def pay_with_retries(key: str) -> Response:
+    for delay in RETRY_DELAYS:
+        response = pay(key)
+        if response.status not in (NO_RESPONSE, 409) and response.status < 500:
+            return response
+        time.sleep(delay)
+    return pay(key)
+
+
 @contextmanager
-def steady_orders() -> Iterator[Orders]:
+def steady_orders(client: Callable[[str], Response] = pay_with_retries) -> Iterator[Orders]:
     """Places orders during the block, and then waits for their responses."""
     orders: Orders = {}
     ended = threading.Event()
@@ -29,7 +38,7 @@ def steady_orders() -> Iterator[Orders]:
         def place_orders() -> None:
             while not ended.wait(1 / ORDERS_PER_SECOND):
                 key = new_key()
-                orders[key] = clients.submit(pay_with_retries, key)
+                orders[key] = clients.submit(client, key)
 
         placing = clients.submit(place_orders)
         try:
@@ -50,12 +59,3 @@ def expect_all_paid_once(machine: Machine, orders: Orders) -> None:
     expect(set(statuses) == {201}, f"the orders ended with {dict(statuses)}")
     for key, order in orders.items():
         expect_one_run(machine, key, order.result())
-
-
-def pay_with_retries(key: str) -> Response:
-    for delay in RETRY_DELAYS:
-        response = pay(key)
-        if response.status not in (NO_RESPONSE, 409) and response.status < 500:
-            return response
-        time.sleep(delay)
-    return pay(key)

@@ -32,6 +32,7 @@ TARGETS = {
             unit_cases.a_restart_of_envoy_applies_a_new_store_limit,
             unit_cases.a_stop_of_the_store_service_refuses_payments_but_blocks_none,
             unit_cases.envoy_starts_while_the_database_is_down,
+            unit_cases.a_new_password_refuses_no_payment_and_works_after_a_restart_of_the_database,
         ],
     ),
     "drop-in": Target(

@@ -1,9 +1,11 @@
 """The units of Envoy and of the store service, through reboots and changes. Each case returns what it has measured."""
 
+import os
 import time
 
 from checks import expect, until
-from guide import SETTINGS, STORE_UNITS, protect_and_restart
+from guide import SETTINGS, SQL_PAGE, STORE_UNITS, block, protect_and_restart
+from load import await_new_order, expect_all_paid_once, steady_orders
 from machine import Machine
 from payments import (
     ADMIN_PORT,
@@ -91,6 +93,29 @@ def envoy_starts_while_the_database_is_down(machine: Machine) -> str:
     began = time.monotonic()
     expect_recovery(machine, key)
     return f"payments ran {time.monotonic() - began:.1f} s after the database's start"
+
+
+def a_new_password_refuses_no_payment_and_works_after_a_restart_of_the_database(machine: Machine) -> str:
+    folder = os.path.dirname(SETTINGS)
+    machine.run("cp password /root/old-password", folder)
+
+    with steady_orders(pay) as orders:
+        machine.run(block("systemd: new password", page=SQL_PAGE), folder)
+        await_new_order(orders)
+        with running_payments(machine) as responses:
+            machine.run(block("systemd: apply password", page=SQL_PAGE))
+        await_new_order(orders)
+
+    login = "PGPASSWORD=$(cat /root/old-password) psql postgres://idempotency@127.0.0.1/payments -c '' 2>&1 || true"
+    expect("authentication failed" in machine.run(login), "the old password still works")
+    expect_all_paid_once(machine, orders)
+
+    # Only a new connection needs the new password.
+    machine.run(f"systemctl restart {DATABASE}")
+    expect_recovery(machine, new_key())
+    for key, response in responses.items():
+        expect_one_run(machine, key, response)
+    return f"{len(orders)} orders paid at their first attempt, and {len(responses)} running payments replayed"
 
 
 def await_drain(machine: Machine) -> None:

@@ -15,6 +15,7 @@ mod dry_run;
 mod grpc;
 mod helm_test;
 mod losses;
+mod password;
 mod release;
 mod second_route;
 mod settle;
