@@ -55,6 +55,8 @@ pub struct Redis {
     pub ignores_time: bool,
     /// The `maxmemory-policy` that `INFO` reports, with `maxmemory` set.
     pub policy: &'static str,
+    /// Set if it plays PostgreSQL: whether its commits are synchronous.
+    pub commits: Option<&'static str>,
     /// The script cache.
     known: BTreeSet<&'static str>,
     uploads: BTreeMap<StoreKey, Upload>,
@@ -86,6 +88,7 @@ impl Default for Redis {
             ahead: Duration::ZERO,
             ignores_time: false,
             policy: "noeviction",
+            commits: None,
             known: BTreeSet::new(),
             uploads: BTreeMap::new(),
             notes: Vec::new(),
@@ -183,7 +186,11 @@ impl Redis {
                     .push(arguments[1].chunks(64).map(digits).collect());
                 self.note_reply.map(|word| vec![text(word)])
             } else if key.ends_with(b"eviction-check") {
-                Ok(["memory", "1048576", self.policy].map(text).to_vec())
+                let mut words = vec!["memory", "1048576", self.policy];
+                if let Some(commits) = self.commits {
+                    words.extend(["0", "", "1", "1024", "", commits]);
+                }
+                Ok(words.into_iter().map(text).collect())
             } else {
                 self.call(
                     (call, script),

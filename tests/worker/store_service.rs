@@ -5,6 +5,8 @@
 //! it shuts down. The worker then moves to a new stream. The fake Redis plays the store service,
 //! and the store's timeout is 250 ms.
 
+use idempotency::metrics::Gauge;
+use idempotency::store::redis::eviction::{ASYNCHRONOUS, SYNCHRONOUS};
 use idempotency::store::redis::service::{FAREWELL, GREETING, NOT_WRITTEN, status};
 use idempotency::worker::host::PipeId;
 use serde_json::json;
@@ -301,4 +303,21 @@ fn with_our_timeout_for_a_database_a_request_waits_for_its_turn_for_eight_second
 #[test]
 fn with_another_timeout_a_request_waits_for_eight_of_them() {
     assert_eq!(seconds_in_queue("2s", json!({})), 16);
+}
+
+#[test]
+fn an_idle_worker_notices_that_commits_are_no_longer_synchronous() {
+    let (mut proxy, mut redis) = on_redis(json!({"service": {}}), json!({"lock_ttl": "1h"}));
+    redis.commits = Some(SYNCHRONOUS);
+    let id = proxy.post("first", "b");
+    greet(&mut proxy);
+    redis.serve(&mut proxy);
+    proxy.respond(id, 201, "paid");
+    redis.pass(&mut proxy, 5 * SECOND);
+    assert_eq!(proxy.gauge(Gauge::SynchronousCommits), 1);
+
+    redis.commits = Some(ASYNCHRONOUS);
+    redis.pass(&mut proxy, 11 * SECOND);
+
+    assert_eq!(proxy.gauge(Gauge::SynchronousCommits), 0);
 }

@@ -193,8 +193,10 @@ impl Link {
     /// Sends queued operations. `may_open` allows new streams and callouts, and must be `false` in
     /// stream callbacks. Returns `false` if another callback is needed.
     pub fn send<H: Host>(&mut self, host: &mut H, now: Timestamp, may_open: bool) -> bool {
+        // An idle worker would otherwise keep the gauge up, and hide the loss of a standby.
+        let needs_check = !self.transport.is_idle() || self.eviction.has_synchronous_commits();
         // Queue the check last, so that it delays nothing.
-        if may_open && !self.transport.is_idle() && self.eviction.begin(now) {
+        if may_open && needs_check && self.eviction.begin(now) {
             self.queue_eviction_query(host, now);
         }
 
