@@ -86,8 +86,8 @@ impl Findings {
         if let Some(error) = &latest.failure {
             risks.push(format!(
                 "it doesn't serve the store's second connection ({error}). Payments go on, but new risks go unnoticed, and \
-                 the limit is checked against the size of the table's files, with the space of deleted rows: allow each \
-                 instance two connections"
+                 the limit is checked against the size of the table's files, with the space of deleted rows. If there are too \
+                 many connections, allow each instance two"
             ));
         }
         risks
