@@ -14,7 +14,7 @@ use std::fmt::Display;
 use askama::Template;
 use idempotency::config::Condition;
 use idempotency::exchange::PINNING_NAMESPACE;
-use idempotency::http::header_names::{ROUTE_HEADER, ROUTE_ID_HEADER};
+use idempotency::http::header_names::{ROUTE_CLUSTER_HEADER, ROUTE_HEADER, ROUTE_ID_HEADER};
 
 /// The names by which the two listeners share the context.
 pub struct Pinning;
@@ -68,7 +68,7 @@ impl Pinning {
     ];
 
     pub const ROUTE_ID_HEADER: &str = ROUTE_ID_HEADER;
-    pub const CLUSTER_HEADER: &str = "x-idempotency-execution-cluster";
+    pub const CLUSTER_HEADER: &str = ROUTE_CLUSTER_HEADER;
     pub const CLIENT_HEADER: &str = "x-idempotency-execution-client";
     pub const INTERNAL_HEADER: &str = "x-idempotency-execution-internal";
     /// Files of 0.6.0 lack it, so `CONTEXT` doesn't have it.
