@@ -9,6 +9,7 @@ mod capacity;
 mod commands;
 mod config_file;
 mod confirm;
+mod drain_report;
 mod exit;
 mod generated;
 mod help_groups;

@@ -1,7 +1,11 @@
 //! What Envoy's `/config_dump` says about the calls and the statistics that a drain needs.
 
+use std::collections::BTreeSet;
+
+use envoy_config::blocks::PauseRoute;
 use idempotency_manifest::{File, Manifest, Node};
 use idempotency_model::envoy::{Bootstrap, KeptStats};
+use serde_json::Value;
 
 use super::call::Call;
 use super::work::Missing;
@@ -62,6 +66,27 @@ impl Dump {
         };
 
         format!("{cause}\n  -> add `prefix: {path}` to allow_paths")
+    }
+
+    /// The runtime keys of the routes that pause payments.
+    pub fn pause_keys(&self) -> Vec<String> {
+        let mut keys = BTreeSet::new();
+        let document = self.document.to_json();
+        let mut pending = vec![&document];
+
+        while let Some(value) = pending.pop() {
+            match value {
+                Value::Array(items) => pending.extend(items),
+                Value::Object(fields) => {
+                    keys.extend(fields.get("runtime_key").and_then(Value::as_str));
+                    pending.extend(fields.values());
+                }
+                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+            }
+        }
+
+        keys.retain(|key| key.starts_with(PauseRoute::KEY_PREFIX));
+        keys.into_iter().map(str::to_owned).collect()
     }
 
     /// `None` without a `stats_matcher`.

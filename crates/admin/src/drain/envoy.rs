@@ -23,7 +23,7 @@ const STOP_POLL_PAUSE: Duration = Duration::from_millis(50);
 const FORBIDDEN: u16 = 403;
 
 pub struct Envoy {
-    admin: Admin,
+    pub admin: Admin,
     address: Address,
     /// As of the first call.
     pub info: ServerInfo,

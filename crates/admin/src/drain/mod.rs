@@ -13,8 +13,10 @@ mod health;
 mod kept_open;
 mod old_process;
 mod outcomes;
+mod pause;
 mod plan;
 mod wait;
+mod without_drain;
 mod work;
 
 use std::fmt;
@@ -30,6 +32,7 @@ use self::envoy::Envoy;
 pub use self::outcomes::Outcomes;
 pub use self::plan::Plan;
 use self::wait::Wait;
+pub use self::without_drain::{has_started, wait_for_filter};
 pub use self::work::Work;
 use crate::address::Address;
 use crate::error::Error;
@@ -37,10 +40,19 @@ use crate::stats::Stats;
 
 pub struct Options<'a> {
     pub keep_open: &'a [String],
-    /// For connections to close, and then again for running requests.
+    /// For connections to close, and then again for running requests. Before a stop by a signal, it
+    /// is the limit for both together.
     pub timeout: Duration,
-    /// Whether the caller will call [`Drain::stop_envoy`].
-    pub stops: bool,
+    pub stop: Stop,
+}
+
+/// Whether the caller stops Envoy as soon as [`Drain::wait`] has succeeded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    No,
+    /// With [`Drain::stop_envoy`].
+    ByAdmin,
+    BySignal,
 }
 
 /// A drain that has passed its checks.
@@ -49,7 +61,7 @@ pub struct Drain {
     dump: Dump,
     first_stats: Stats,
     timeout: Duration,
-    stops: bool,
+    stop: Stop,
     prepared_at: Instant,
     /// How long the old process of a hot restart may live, from `prepared_at`.
     old_process: Option<Duration>,
@@ -87,7 +99,7 @@ impl Drain {
             Call::DrainConnections,
             Call::ClosePorts,
         ];
-        calls.extend(options.stops.then_some(Call::Quit));
+        calls.extend((options.stop == Stop::ByAdmin).then_some(Call::Quit));
         dump.check_allowed(&calls).map_err(|faults| {
             Error::unreachable(format!(
                 "nothing was changed, because the admin interface doesn't allow all the requests that the \
@@ -126,7 +138,7 @@ impl Drain {
             dump,
             first_stats,
             timeout: options.timeout,
-            stops: options.stops,
+            stop: options.stop,
             prepared_at: Instant::now(),
             old_process,
             plan,
@@ -142,7 +154,7 @@ impl Drain {
         let calls = [
             self.may_fail_health_check.then_some(Call::FailHealthCheck),
             Some(Call::DrainConnections),
-            self.stops.then_some(Call::Quit),
+            (self.stop == Stop::ByAdmin).then_some(Call::Quit),
         ];
 
         calls
@@ -212,7 +224,7 @@ impl fmt::Display for Awaited<'_> {
 
 fn check_old_process(time_left: Option<Duration>, options: &Options<'_>) -> Result<(), Error> {
     match time_left {
-        Some(left) if options.stops && left > options.timeout => {
+        Some(left) if options.stop != Stop::No && left > options.timeout => {
             let seconds = left.as_secs().saturating_add(1);
             Err(Error::refused(format!(
                 "nothing was changed, because the old process of a hot restart may run for another \

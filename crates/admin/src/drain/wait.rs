@@ -5,8 +5,9 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use super::pause::Pause;
 use super::work::Work;
-use super::{Awaited, Drain, kept_open};
+use super::{Awaited, Drain, Stop, kept_open};
 use crate::error::Error;
 use crate::stats::Stats;
 
@@ -14,6 +15,9 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// How long nothing must run. The workers close their ports a moment after Envoy has answered, and
 /// a request can be between two gauges.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
+
+/// How long clients get to close their idle connections, if Envoy is stopped right afterwards.
+const IDLE_WAIT: Duration = Duration::from_secs(3);
 
 pub struct Wait<'a> {
     drain: &'a Drain,
@@ -41,16 +45,13 @@ impl<'a> Wait<'a> {
 
     /// Returns what is left, which is idle.
     pub fn finish(&mut self) -> Result<Work, Error> {
-        let envoy = &self.drain.envoy;
-        let mut waited = self.wait_until(|work| work.connections == 0 && !work.is_running())?;
+        let closes_at_once = self.drain.envoy.closes_connections_at_once();
+        let waited = match self.drain.stop {
+            Stop::ByAdmin if closes_at_once => self.wait_for_stop(2 * self.drain.timeout)?,
+            Stop::BySignal if closes_at_once => self.wait_for_stop(self.drain.timeout)?,
+            Stop::No | Stop::ByAdmin | Stop::BySignal => self.wait_for_connections()?,
+        };
 
-        // Envoy closes a connection only after a response, so an idle one can outlast any limit.
-        // And its last request may have begun just now.
-        if matches!(waited, Waited::TimedOut(_)) && envoy.closes_connections_at_once() {
-            waited = self.wait_until(|work| !work.is_running())?;
-        }
-
-        envoy.check_same_process()?;
         match waited {
             Waited::Done(work) => Ok(work),
             Waited::TimedOut(work) => {
@@ -81,8 +82,69 @@ impl<'a> Wait<'a> {
         }
     }
 
-    /// Polls until `is_done` has held for the quiet period, in which no request may have begun.
-    fn wait_until(&mut self, is_done: fn(&Work) -> bool) -> Result<Waited, Error> {
+    fn wait_for_connections(&mut self) -> Result<Waited, Error> {
+        let Drain { envoy, timeout, .. } = self.drain;
+        let mut waited = self.wait_until(is_closed, *timeout, *timeout)?;
+
+        // Envoy closes a connection only after a response, so an idle one can outlast any limit.
+        // And its last request may have begun just now.
+        if matches!(waited, Waited::TimedOut(_)) && envoy.closes_connections_at_once() {
+            waited = self.wait_until(|work| !work.is_running(), *timeout, *timeout)?;
+        }
+
+        envoy.check_same_process()?;
+        Ok(waited)
+    }
+
+    /// Gives idle connections only a few seconds. A payment can still begin on one of them, so this
+    /// returns directly after a poll that shows no work, with payments paused if Envoy allows that.
+    fn wait_for_stop(&mut self, timeout: Duration) -> Result<Waited, Error> {
+        let deadline = Instant::now() + timeout;
+        let envoy = &self.drain.envoy;
+        let pause_keys = self.drain.dump.pause_keys();
+
+        let waited = self.wait_until(is_closed, IDLE_WAIT.min(timeout), timeout)?;
+        envoy.check_same_process()?;
+        if matches!(waited, Waited::Done(_)) {
+            return Ok(waited);
+        }
+
+        loop {
+            let work = self.read_work()?;
+            let old_process = self.drain.awaited_old_process();
+
+            if !work.is_running() && old_process.is_none() {
+                envoy.check_same_process()?;
+                let pause = Pause::begin(envoy, &pause_keys);
+                match self.read_work() {
+                    Ok(last) if !last.is_running() && last.arrivals <= work.arrivals => {
+                        return Ok(Waited::Done(last));
+                    }
+                    // A payment that has just arrived would wait in vain.
+                    Ok(_) | Err(_) => pause.end(),
+                }
+            }
+
+            let time_left = deadline.checked_duration_since(Instant::now());
+            match (old_process, time_left) {
+                (Some(left), _) if !work.is_running() => {
+                    (self.on_progress)(Awaited::OldProcess, left);
+                }
+                (_, Some(left)) => (self.on_progress)(Awaited::Work(&work), left),
+                (_, None) => return Ok(Waited::TimedOut(work)),
+            }
+            sleep(POLL_PAUSE);
+        }
+    }
+
+    /// Polls until `is_done` has held for the quiet period, in which no request may have begun. The
+    /// progress counts down from `shown_timeout`.
+    fn wait_until(
+        &mut self,
+        is_done: fn(&Work) -> bool,
+        timeout: Duration,
+        shown_timeout: Duration,
+    ) -> Result<Waited, Error> {
         let start = Instant::now();
         let mut quiet_since = start;
         let mut previous = self.read_work()?;
@@ -103,9 +165,10 @@ impl<'a> Wait<'a> {
             }
 
             quiet_since = Instant::now();
-            let Some(left) = self.drain.timeout.checked_sub(start.elapsed()) else {
+            if start.elapsed() > timeout {
                 return Ok(Waited::TimedOut(work));
-            };
+            }
+            let left = shown_timeout.saturating_sub(start.elapsed());
             (self.on_progress)(Awaited::Work(&work), left);
         }
     }
@@ -122,4 +185,8 @@ impl<'a> Wait<'a> {
         }
         Ok(work)
     }
+}
+
+const fn is_closed(work: &Work) -> bool {
+    work.connections == 0 && !work.is_running()
 }

@@ -1,18 +1,15 @@
 //! `idempotency drain`: lets an Envoy's requests finish and be stored, before it stops.
 
-#![allow(clippy::disallowed_methods, reason = "a drain waits in real time")]
-
 mod dry_run;
-mod progress;
 mod verdict;
 
 use std::time::Duration;
 
 use idempotency_admin::address::Address;
-use idempotency_admin::drain::{Drain, Options};
+use idempotency_admin::drain::{Drain, Options, Stop};
 
-use self::progress::Progress;
 use self::verdict::Verdict;
+use crate::drain_report::{self, Progress};
 use crate::exit::{Exit, Failure};
 use crate::last_output::LastOutput;
 use crate::output::Output;
@@ -49,7 +46,8 @@ pub struct Args {
     /// with --dry-run, in the folder in which you ran `protect`.
     url: Option<String>,
     /// How long to wait for connections to close. If that time runs out, the command waits up to
-    /// the same time again for running requests.
+    /// the same time again for running requests. With --stop, idle connections get only a few
+    /// seconds.
     ///
     /// Keep this value above your longest `execute_timeout` and your longest route `timeout`. A
     /// WebSocket counts as an idle connection, and is cut off when Envoy stops.
@@ -94,7 +92,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let options = Options {
         keep_open: &args.keep_open,
         timeout: args.timeout,
-        stops: args.stop,
+        stop: if args.stop { Stop::ByAdmin } else { Stop::No },
     };
     let drain = Drain::prepare(&address, &options)?;
     output.warn_of(&drain.warnings);
@@ -107,13 +105,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     close_listeners(&drain, output)?;
 
     let mut progress = Progress::new(output);
-    let report = drain.wait(&mut |awaited, left| progress.report(awaited, left));
-    output.warn_of(verdict::warnings(&report));
+    let report = drain.wait(&mut |awaited, left| progress.report(&awaited.to_string(), left));
 
+    // A payment may begin on an idle connection at any moment, so the stop comes first.
+    let stopped = (args.stop && report.rest.is_ok()).then(|| drain.stop_envoy());
+    output.warn_of(drain_report::warnings(&report));
     let rest = report.rest?;
-    if args.stop {
-        drain.stop_envoy()?;
-    }
+    stopped.transpose()?;
 
     let verdict = Verdict {
         drain: &drain,

@@ -1,8 +1,9 @@
 //! Says what became of the requests during a drain.
 
-use idempotency_admin::drain::{Drain, Outcomes, Report, Work};
+use idempotency_admin::drain::{Drain, Outcomes, Work};
 use serde_json::{Value, json};
 
+use crate::drain_report::count;
 use crate::output::{GOOD, Output};
 
 /// The end of a drain that has finished.
@@ -13,45 +14,6 @@ pub struct Verdict<'a> {
     pub busy_listeners: Vec<String>,
     pub fails_health_check: bool,
     pub is_stopped: bool,
-}
-
-/// These also hold for a drain that has not finished, and the next one would not repeat them.
-pub fn warnings(report: &Report) -> Vec<String> {
-    let outcomes = &report.outcomes;
-    let mut warnings = Vec::new();
-
-    if outcomes.failed_records > 0 {
-        warnings.push(format!(
-            "{} failed during the drain. The retries of such a payment get 424 until you resolve its \
-             record. If the record expires first, a retry runs again\n  \
-             -> find the records with `idempotency list --state failed`. One possible cause is \
-             that your service sends its own calls, for example to its ledger, through a listener that the \
-             drain has closed. If so, send those calls through an OUTBOUND listener",
-            count(outcomes.failed_records, "record")
-        ));
-    }
-    if outcomes.released_claims > 0 {
-        warnings.push(format!(
-            "{} ended without a result during the drain, and will run again if retried",
-            count(outcomes.released_claims, "request")
-        ));
-    }
-    if outcomes.dropped_writes > 0 {
-        warnings.push(format!(
-            "the filter gave up on {} to the store during the drain\n  -> wait until the claims of those \
-             requests have expired, and then find their records with `idempotency list --state abandoned`",
-            count(outcomes.dropped_writes, "write")
-        ));
-    }
-    for listener in &report.busy_listeners {
-        warnings.push(format!(
-            "the listener {listener} may still be receiving requests that don't belong to a running \
-             payment, for example from a background worker. Stopping Envoy can cut off such a request, and \
-             then its retries are blocked\n  -> stop the clients of this listener before you drain"
-        ));
-    }
-
-    warnings
 }
 
 /// How much longer the old process of a hot restart may live, rounded up.
@@ -145,9 +107,4 @@ impl Verdict<'_> {
             "dropped_writes": if_known(self.outcomes.dropped_writes),
         })
     }
-}
-
-fn count(number: u64, noun: &str) -> String {
-    let ending = if number == 1 { "" } else { "s" };
-    format!("{number} {noun}{ending}")
 }
