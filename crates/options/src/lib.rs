@@ -30,7 +30,7 @@ mod values;
 mod write;
 
 pub use self::address::envoy_address;
-pub use self::completion::{Completed, NOT_FOR_RUN, SERVICE_TOKEN, metadata_key};
+pub use self::completion::{Completed, SERVICE_TOKEN, metadata_key};
 pub use self::credentials::{check_pair, read_key_set};
 pub use self::envoy_section::{EnvoySection, SeenByEnvoy, StoreSettings};
 pub use self::file::{ConfigFile, RunSection};

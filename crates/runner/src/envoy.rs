@@ -1,18 +1,18 @@
 //! The Envoy process, which never outlives the command, and the lines that it prints.
 
 use std::io::{self, BufRead as _, BufReader, Read};
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 use idempotency_records::session::{PASSWORD, URL};
 use idempotency_settle::SECRET;
 use idempotency_sql_store as sql;
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 
 use crate::activity::Activity;
+use crate::child::Child;
 use crate::envoy_files::{ADMIN_ADDRESS, BOOTSTRAP, EnvoyFiles};
 use crate::error::Error;
 
@@ -43,11 +43,7 @@ impl Envoy {
         let mut command = Command::new(binary);
         add_arguments(&mut command, files);
 
-        command
-            .env_remove(URL)
-            .env_remove(sql::URL)
-            .env_remove(sql::PASSWORD)
-            .env_remove(SECRET);
+        remove_secrets(&mut command);
         if let Some(password) = redis_password {
             command.env(PASSWORD, password);
         }
@@ -57,20 +53,11 @@ impl Envoy {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
 
-        // The terminal sends Ctrl-C to a whole group, and Envoy would drop its requests at once.
-        command.process_group(0);
-        end_with_parent(&mut command);
-
-        let mut child = command.spawn().map_err(|error| {
-            Error::usage(format!(
-                "can't start {} ({error}): set ENVOY_PATH to an Envoy 1.36 or newer",
-                binary.display()
-            ))
-        })?;
+        let mut child = spawn(&mut command)?;
 
         let (sender, lines) = mpsc::sync_channel(BACKLOG);
-        if let Some(stdout) = child.stdout.take()
-            && let Some(stderr) = child.stderr.take()
+        if let Some(stdout) = child.process.stdout.take()
+            && let Some(stderr) = child.process.stderr.take()
         {
             spawn_line_reader(stdout, Line::Access, sender.clone());
             spawn_line_reader(stderr, Line::Log, sender);
@@ -85,27 +72,37 @@ impl Envoy {
     }
 
     pub fn activity(&self) -> Activity {
-        Activity::for_process_family(self.child.id())
+        Activity::for_process_family(self.child.process.id())
     }
 
     /// Asks Envoy to write out its access log and end. It doesn't wait for requests.
-    pub fn terminate(&self) {
-        self.signal(Signal::TERM);
+    pub fn terminate(&mut self) {
+        self.child.signal(Signal::TERM);
     }
 
     /// Ends Envoy, unless it has ended, and returns how it ended.
     pub fn kill(&mut self) -> io::Result<ExitStatus> {
-        // The id of a process that was waited for may already be that of another.
-        if self.child.try_wait()?.is_none() {
-            self.signal(Signal::KILL);
-        }
-        self.child.wait()
+        self.child.kill()
     }
+}
 
-    /// Signals the group, in case the program is a script that starts Envoy.
-    fn signal(&self, signal: Signal) {
-        let _ = rustix::process::kill_process_group(Pid::from_child(&self.child), signal);
-    }
+/// Starts an Envoy. Call it on the main thread.
+pub fn spawn(command: &mut Command) -> Result<Child, Error> {
+    Child::spawn(command).map_err(|error| {
+        Error::usage(format!(
+            "can't start {} ({error}): set ENVOY_PATH to an Envoy 1.36 or newer",
+            command.get_program().display()
+        ))
+    })
+}
+
+/// Keeps the variables with secrets from Envoy, which needs none of them.
+pub fn remove_secrets(command: &mut Command) {
+    command
+        .env_remove(URL)
+        .env_remove(sql::URL)
+        .env_remove(sql::PASSWORD)
+        .env_remove(SECRET);
 }
 
 /// Adds Envoy's options: its files, its number of workers, and how it drains and logs.
@@ -137,34 +134,6 @@ fn add_arguments(command: &mut Command, files: &EnvoyFiles) {
         "%v",
     ]);
 }
-
-impl Drop for Envoy {
-    fn drop(&mut self) {
-        let _ = self.kill();
-    }
-}
-
-/// Has the kernel kill the child when this process ends, even by SIGKILL. That misses Envoy if
-/// `ENVOY_PATH` is a script without `exec`.
-#[cfg(target_os = "linux")]
-fn end_with_parent(command: &mut Command) {
-    let parent = rustix::process::getpid();
-    let arm = move || {
-        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-        // The parent may have ended before that call.
-        if rustix::process::getppid() == Some(parent) {
-            Ok(())
-        } else {
-            Err(io::ErrorKind::Interrupted.into())
-        }
-    };
-    // SAFETY: `arm` only makes two system calls, and neither allocates nor takes a lock.
-    unsafe { command.pre_exec(arm) };
-}
-
-/// Only Linux has a signal for the death of the parent.
-#[cfg(not(target_os = "linux"))]
-fn end_with_parent(_: &mut Command) {}
 
 /// Starts a thread that sends each line of `output` to `sender`, wrapped by `kind`.
 fn spawn_line_reader(

@@ -14,6 +14,8 @@
 //! 6. `journal` notes each configuration in the store, so that a later start can compare its own
 //!    with it.
 //!
+//! For settings with the section `envoy`, [`run_own_envoy`] starts the output of `protect` instead.
+//!
 //! The crate prints nothing: all that the user should know goes to a [`Reporter`] as an [`Event`].
 
 mod access_log;
@@ -21,6 +23,7 @@ mod acl;
 mod activity;
 mod advice;
 mod change;
+mod child;
 mod console;
 mod database;
 mod envoy;
@@ -31,6 +34,7 @@ mod event;
 mod journal;
 mod network;
 mod options;
+mod own_envoy;
 mod plugin;
 mod probes;
 mod records;
@@ -52,6 +56,7 @@ use crate::envoy_files::EnvoyFiles;
 pub use crate::error::{Error, ErrorKind};
 pub use crate::event::{Event, Reporter, Started, Work};
 pub use crate::options::Options;
+pub use crate::own_envoy::{DrainOptions, Notice, OwnEnvoy, StoreServiceOptions, run_own_envoy};
 use crate::plugin::Plugin;
 use crate::probes::Probes;
 use crate::records::Records;

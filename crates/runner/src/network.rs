@@ -2,9 +2,11 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use envoy_config::address::Address;
+use idempotency_admin::address::Address as AdminAddress;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 
@@ -28,6 +30,28 @@ pub fn check_free(listen: SocketAddr, admin: Option<SocketAddr>) -> Result<(), E
         return Err(unavailable("--admin", admin, &ErrorKind::AddrInUse.into()));
     }
     check_bind("--admin", admin)
+}
+
+/// Fails if another program has the address of the admin interface. A drain would close that one's
+/// listeners, and Envoy replaces the file of a socket without a word.
+pub fn check_admin_is_free(admin: &AdminAddress) -> Result<(), Error> {
+    const SETTING: &str = "`admin` in your Envoy's file, or envoy.admin in the settings";
+
+    match admin {
+        AdminAddress::Url(url) => {
+            let addresses = url.socket_addrs(|| None).unwrap_or_default();
+            addresses
+                .into_iter()
+                .try_for_each(|address| check_bind(SETTING, address))
+        }
+        AdminAddress::Socket(path) if UnixStream::connect(path).is_ok() => {
+            Err(Error::usage(format!(
+                "{} is already in use: stop the program that listens there, or choose another path with {SETTING}",
+                path.display()
+            )))
+        }
+        AdminAddress::Socket(_) => Ok(()),
+    }
 }
 
 /// Raises the limit of open files, which Envoy inherits, and returns how many connections of
@@ -87,7 +111,7 @@ pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Erro
 
 /// Fails if the address can't be bound. It doesn't listen, or a client that waits for the port
 /// would get a connection that ends at once.
-fn check_bind(option: &str, address: SocketAddr) -> Result<(), Error> {
+pub fn check_bind(option: &str, address: SocketAddr) -> Result<(), Error> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()
     } else {

@@ -1,22 +1,34 @@
-//! Turns the signals that ask for a stop into a flag.
+//! Turns signals into flags.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1};
 
 use crate::error::Error;
 
-pub struct Signals(Arc<AtomicBool>);
+pub struct Signals {
+    stop: Arc<AtomicBool>,
+    log_rotation: Arc<AtomicBool>,
+}
 
 impl Signals {
+    /// Handles the signals that ask for a stop.
     pub fn register() -> Result<Self, Error> {
-        let flag = Arc::new(AtomicBool::new(false));
+        let signals = Self {
+            stop: Arc::default(),
+            log_rotation: Arc::default(),
+        };
         for signal in stop_signals() {
-            signal_hook::flag::register(signal, Arc::clone(&flag))
-                .map_err(|error| Error::usage(format!("can't handle signals: {error}")))?;
+            set_at(signal, &signals.stop)?;
         }
-        Ok(Self(flag))
+        Ok(signals)
+    }
+
+    /// Also handles `SIGUSR1`, at which Envoy opens its access logs again.
+    pub(crate) fn with_log_rotation(self) -> Result<Self, Error> {
+        set_at(SIGUSR1, &self.log_rotation)?;
+        Ok(self)
     }
 
     /// Lets the next signal end the process at once, with this exit code.
@@ -30,10 +42,20 @@ impl Signals {
         }
     }
 
-    /// Whether a signal has arrived since the last call.
+    /// Whether a signal for a stop has arrived since the last call.
     pub fn take(&self) -> bool {
-        self.0.swap(false, Ordering::SeqCst)
+        self.stop.swap(false, Ordering::SeqCst)
     }
+
+    pub(crate) fn take_log_rotation(&self) -> bool {
+        self.log_rotation.swap(false, Ordering::SeqCst)
+    }
+}
+
+fn set_at(signal: libc::c_int, flag: &Arc<AtomicBool>) -> Result<(), Error> {
+    signal_hook::flag::register(signal, Arc::clone(flag))
+        .map(drop)
+        .map_err(|error| Error::usage(format!("can't handle signals: {error}")))
 }
 
 /// Returns the signals that ask for a stop. `SIGHUP` is left out if it is ignored: under `nohup`, a

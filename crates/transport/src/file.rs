@@ -50,6 +50,29 @@ pub fn read_text(file: &Path, max_kib: usize) -> Result<Vec<u8>, FileError> {
     }
 }
 
+/// Whether a file is itself a mount point, as when a container mounts it without its folder. Only
+/// Linux lists its mounts, so this is `false` elsewhere.
+#[must_use]
+pub fn is_mount_point(file: &Path) -> bool {
+    let Ok(file) = file.canonicalize() else {
+        return false;
+    };
+    let mount_point = escape_for_mountinfo(&file);
+    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let is_of_file = |mount: &str| mount.split(' ').nth(4) == Some(&mount_point);
+
+    file.is_file() && String::from_utf8_lossy(&mounts).lines().any(is_of_file)
+}
+
+/// The kernel writes white space and backslashes in a mount point as octal escapes.
+fn escape_for_mountinfo(path: &Path) -> String {
+    let mut text = path.to_string_lossy().into_owned();
+    for special in ['\\', ' ', '\t', '\n'] {
+        text = text.replace(special, &format!("\\{:03o}", u32::from(special)));
+    }
+    text
+}
+
 /// Why a file can't be used. It never quotes the content.
 #[derive(Debug, thiserror::Error)]
 #[error("{file}: {why}")]

@@ -9,6 +9,7 @@ mod environments;
 mod files;
 mod growth;
 mod operators;
+mod own_envoy;
 mod pause;
 mod postgres;
 mod report;

@@ -8,9 +8,11 @@ pub mod notes;
 pub mod ownership;
 pub mod search;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use idempotency_manifest::{File, Node};
+use idempotency_model::envoy::Cluster;
 use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
 
 use self::notes::Notes;
@@ -28,6 +30,8 @@ pub struct LastOutput {
     pub folder: PathBuf,
     notes: Option<Notes>,
     admin_address: Option<Node>,
+    /// The addresses at which Envoy calls the store or the store service.
+    store_addresses: Vec<SocketAddr>,
     /// The names of the inputs that have changed since.
     edited: Vec<String>,
     /// Set if it was written from other settings than those that name it.
@@ -97,7 +101,14 @@ impl LastOutput {
         let notes = Notes::read(&file.file, &manifest)?;
         let folder = notes.as_ref().map(|notes| notes.folder(&file.file));
 
+        let store_addresses = Cluster::all(&manifest)
+            .filter(|cluster| cluster.protect_notes().is_some())
+            .flat_map(Cluster::endpoints)
+            .filter_map(|address| address.to_socket())
+            .collect();
+
         Ok(Self {
+            store_addresses,
             path: PathBuf::from(&file.file.name),
             folder: folder.unwrap_or_default(),
             file,
@@ -111,6 +122,12 @@ impl LastOutput {
     /// `None` for the embedded store, and for a file of `envoy-snippet`.
     pub fn store(&self) -> Option<&StoreSettings> {
         self.notes.as_ref().map(|notes| &notes.store)
+    }
+
+    /// The address of the store service, if Envoy calls it where it listens, on this machine.
+    pub fn local_store_service(&self) -> Option<SocketAddr> {
+        let listen = self.store()?.service?;
+        self.store_addresses.contains(&listen).then_some(listen)
     }
 
     /// Fails if other settings have written it, because it may name their store.

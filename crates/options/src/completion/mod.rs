@@ -20,9 +20,8 @@ use crate::store::Store;
 
 /// The name that the parts of Envoy's configuration give to this cluster.
 const EXECUTE_CLUSTER: &str = "idempotency-execute";
-/// Why `run` refuses a file with the field `envoy`.
-pub const NOT_FOR_RUN: &str =
-    "this file is for your own Envoy: use `idempotency protect`, and start Envoy with its output";
+/// Why the Envoy that `run` generates can't take a file with the field `envoy`.
+const NOT_FOR_RUN: &str = "this file is for your own Envoy: run `idempotency protect`, and then restart `idempotency run`";
 
 type Object = Map<String, Value>;
 

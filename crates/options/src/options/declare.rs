@@ -34,7 +34,8 @@ macro_rules! options {
             }
 
             /// The names of the options that are given.
-            pub(crate) fn given(&self) -> Vec<&'static str> {
+            #[must_use]
+            pub fn given(&self) -> Vec<&'static str> {
                 let all = [$((stringify!($name), self.$name != <$type>::default())),*];
                 all.into_iter().filter_map(|(name, is_given)| is_given.then_some(name)).collect()
             }

@@ -93,14 +93,9 @@ fn log_bytes(path: &Path) -> u64 {
     beside(path, "-wal").metadata().map_or(0, |log| log.len())
 }
 
-/// Fails if the file itself is a mount point, as when a container mounts it without its folder.
-/// `path` must be canonical. Only Linux lists its mounts, so this passes elsewhere.
+/// Fails if the file itself is a mount point.
 pub fn refuse_single_mount(path: &Path) -> Result<(), Error> {
-    let mount_point = escape_for_mountinfo(path);
-    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let is_of_path = |mount: &str| mount.split(' ').nth(4) == Some(&mount_point);
-
-    if path.is_file() && String::from_utf8_lossy(&mounts).lines().any(is_of_path) {
+    if idempotency_transport::file::is_mount_point(path) {
         return Err(Error::invalid(format!(
             "{}: it is mounted as one file, so its -wal file with the latest records would stay in this container: mount its \
              folder. If a container has served it so, stop that one in order, which moves those records into the file",
@@ -109,15 +104,6 @@ pub fn refuse_single_mount(path: &Path) -> Result<(), Error> {
     }
 
     Ok(())
-}
-
-/// The kernel writes white space and backslashes in a mount point as octal escapes.
-fn escape_for_mountinfo(path: &Path) -> String {
-    let mut text = path.to_string_lossy().into_owned();
-    for special in ['\\', ' ', '\t', '\n'] {
-        text = text.replace(special, &format!("\\{:03o}", u32::from(special)));
-    }
-    text
 }
 
 /// Returns a warning if the file is on a network, FUSE, in-memory or overlay file system.

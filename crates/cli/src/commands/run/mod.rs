@@ -2,19 +2,22 @@
 
 mod hint;
 mod notes;
+mod own_envoy;
 mod printer;
 mod report;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
-use envoy_config::starter::{Caller, Memory, Preamble};
+use envoy_config::starter::{Memory, Preamble};
 use idempotency_manifest::File;
 use idempotency_options::{
-    Client, ConfigFile, Given, NOT_FOR_RUN, ProxyOptions, Settings, StoreArgs, for_envoy,
+    Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
 };
 use idempotency_runner::{Event, Options, Reporter as _};
+use idempotency_transport::file::is_mount_point;
 
+use self::own_envoy::OwnEnvoyArgs;
 use self::report::TerminalReporter;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
@@ -42,6 +45,11 @@ const RULE_OPTIONS: [&str; 7] = [
 /// If you pass neither --scope nor --config, the command uses the idempotency.yaml that `init`
 /// wrote into the current folder. An option on the command line overrides the same option under
 /// `run` in that file. It doesn't override the file's rules.
+///
+/// If that file has the section `envoy`, the command starts your own Envoy with the file that
+/// `protect` wrote last, and also the store service if the store needs one. It drains Envoy at
+/// SIGTERM or Ctrl-C. It never changes or reloads that file, so restart the command after
+/// `protect`. --admin-listen and --store-password-file then apply to the store service.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -64,11 +72,21 @@ pub struct Args {
     store: StoreArgs,
     #[command(flatten)]
     proxy: ProxyOptions,
+    #[command(flatten)]
+    own_envoy: OwnEnvoyArgs,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let settings = read_settings(args, output);
+    if let Ok(Some(settings)) = &settings
+        && let Some(last) = own_envoy::find_output(args, settings)?
+    {
+        return own_envoy::run(args, settings, &last, output);
+    }
+
     let reporter = TerminalReporter::new(output.clone());
-    let result = options(args, output, &reporter)
+    let result = settings
+        .and_then(|settings| options(args, settings, &reporter))
         .and_then(|options| Ok(idempotency_runner::run(&options, &reporter)?));
     let exit = match result {
         Ok(()) => Exit::Ok,
@@ -80,13 +98,22 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// Merges the command line with the configuration into the runner's options, and reports warnings.
-fn options(args: &Args, output: &Output, reporter: &TerminalReporter) -> Result<Options, Failure> {
+fn options(
+    args: &Args,
+    settings: Option<File>,
+    reporter: &TerminalReporter,
+) -> Result<Options, Failure> {
+    args.own_envoy.refuse_any()?;
     let given = Given {
         proxy: args.proxy.clone(),
         store: args.store.clone(),
         handling: args.rules.handling.clone(),
     };
-    let (config_path, file) = configuration(args, output)?;
+    let config_path = settings.as_ref().map(|file| PathBuf::from(&file.name));
+    let file = match settings {
+        Some(file) => ConfigFile::parse(file, None)?,
+        None => generated_configuration(args)?,
+    };
     let settings = Settings::resolve(&given, file.run.as_ref(), Client::Envoy)?;
     let proxy = settings
         .check_proxy()
@@ -94,6 +121,9 @@ fn options(args: &Args, output: &Output, reporter: &TerminalReporter) -> Result<
 
     for warning in &settings.warnings {
         reporter.event(Event::Warning(&warning.to_string()));
+    }
+    if let Some(warning) = config_path.as_deref().and_then(mount_warning) {
+        reporter.event(Event::Warning(&warning));
     }
     Ok(Options {
         settings,
@@ -104,31 +134,40 @@ fn options(args: &Args, output: &Output, reporter: &TerminalReporter) -> Result<
     })
 }
 
-/// Reads the configuration file, or generates one from `--scope` and the other options. A generated
-/// one has no path.
-fn configuration(args: &Args, output: &Output) -> Result<(Option<PathBuf>, ConfigFile), Failure> {
-    let rules = &args.rules;
+/// Reads the configuration file. `None` if `--scope` and the other options take its place.
+fn read_settings(args: &Args, output: &Output) -> Result<Option<File>, Failure> {
     let path = if let Some(path) = &args.config {
         path.clone()
-    } else if let Some(scope) = &rules.scope {
-        return Ok((None, generated_configuration(args, scope)?));
-    } else if rules.has_rule_options() {
-        return Err(Failure::usage(
-            "--scope is missing: these options make a rule, and no file is read then. If you have a file, edit its rules",
-        ));
+    } else if args.rules.scope.is_some() {
+        return Ok(None);
+    } else if args.rules.has_rule_options() {
+        return Err(missing_scope());
     } else {
         config_file::find("--scope or --config", output)?
     };
 
-    let file = ConfigFile::read(&path, None)?;
-    if file.envoy.is_some() {
-        return Err(Failure::usage(format!("{}: {NOT_FOR_RUN}", path.display())));
-    }
-    Ok((Some(path), file))
+    Ok(Some(File::read(&path)?))
+}
+
+fn missing_scope() -> Failure {
+    Failure::usage(
+        "--scope is missing: these options make a rule, and no file is read then. If you have a file, edit its rules",
+    )
+}
+
+fn mount_warning(file: &Path) -> Option<String> {
+    is_mount_point(file).then(|| {
+        format!(
+            "{} is mounted as a single file, so this container won't see it change if an editor or a tool replaces \
+             it\n  -> mount its folder instead",
+            file.display()
+        )
+    })
 }
 
 /// Generates a configuration from `--scope` and the other options of a rule.
-fn generated_configuration(args: &Args, scope: &Caller) -> Result<ConfigFile, Failure> {
+fn generated_configuration(args: &Args) -> Result<ConfigFile, Failure> {
+    let scope = args.rules.scope.as_ref().ok_or_else(missing_scope)?;
     args.rules.check_scope(args.proxy.jwks.is_some())?;
 
     let preamble = Preamble {
