@@ -1,0 +1,51 @@
+# Your own Envoy with the filter, a service and PostgreSQL. docs/deploy/compose.md has the commands that start it.
+
+services:
+  envoy:
+    image: envoy-idempotency
+    # The owner of the folder `envoy`, as `id -u` and `id -g` print it.
+    user: "1000:1000"
+    volumes:
+    - ./envoy:/etc/idempotency
+    ports:
+    - "127.0.0.1:10000:10000"
+    # Whoever reaches the admin interface can stop Envoy, so publish it only on loopback.
+    - "127.0.0.1:9901:9901"
+    stop_grace_period: 4m
+    depends_on:
+      shop: { condition: service_healthy, restart: true }
+      postgres: { condition: service_healthy, restart: true }
+    restart: unless-stopped
+
+  shop:
+    build: shop
+    volumes:
+    - ledger:/var/lib/shop
+    stop_grace_period: 4m
+    healthcheck:
+      test: [ CMD, python3, -c, "import socket; socket.create_connection(('127.0.0.1', 3000))" ]
+      interval: 2s
+      start_period: 1m
+    restart: unless-stopped
+
+  postgres:
+    image: postgres:17
+    environment:
+      POSTGRES_USER: idempotency
+      POSTGRES_DB: payments
+      POSTGRES_PASSWORD_FILE: /run/secrets/password
+    secrets: [ password ]
+    volumes:
+    - records:/var/lib/postgresql/data
+    healthcheck:
+      test: [ CMD, pg_isready, --host, 127.0.0.1, --username, idempotency, --dbname, payments ]
+      interval: 2s
+      start_period: 1m
+    restart: unless-stopped
+
+secrets:
+  password: { file: envoy/password }
+
+volumes:
+  ledger: {}
+  records: {}
