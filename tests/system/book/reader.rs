@@ -62,7 +62,7 @@ struct Reader {
 
 /// Takes the steps of a page, and panics at the first that fails.
 pub async fn follow(page: &str, variants: &[&str]) {
-    let steps = steps(page, variants);
+    let steps = steps_with_places(page, variants);
     assert!(
         steps
             .iter()
@@ -76,17 +76,33 @@ pub async fn follow(page: &str, variants: &[&str]) {
     }
     reader.install();
 
-    for (line, step) in &steps {
-        println!("{page}:{line}");
+    for (place, step) in &steps {
+        println!("{place}");
         if let Err(why) = reader.take(step) {
             let screens: String = reader
                 .servers
                 .iter()
                 .map(|(_, terminal)| terminal.screen())
                 .collect();
-            panic!("{page}:{line}: {why}\nThe servers have printed:\n{screens}");
+            panic!("{place}: {why}\nThe servers have printed:\n{screens}");
         }
     }
+}
+
+/// The steps of a page and of the one that it continues, each with its page and line.
+fn steps_with_places(page: &str, variants: &[&str]) -> Vec<(String, Step)> {
+    let starts_proxy =
+        |step: &Step| matches!(step, Step::Start { ports, .. } if ports.contains(&LISTEN));
+
+    let mut all = Vec::new();
+    for (line, step) in steps(page, variants) {
+        if let Step::After(earlier) = &step {
+            let earlier = steps_with_places(earlier, variants).into_iter();
+            all.extend(earlier.take_while(|(_, step)| !starts_proxy(step)));
+        }
+        all.push((format!("{page}:{line}"), step));
+    }
+    all
 }
 
 impl Reader {
@@ -181,7 +197,7 @@ impl Reader {
 
     fn take(&mut self, step: &Step) -> Result<(), String> {
         match step {
-            Step::In(_) | Step::Needs(_) => {}
+            Step::In(_) | Step::After(_) | Step::Needs(_) => {}
             Step::Save { file, text } => self.save(&self.folder.join(file), text),
 
             Step::Shows { file, text } => {

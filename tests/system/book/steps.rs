@@ -9,6 +9,8 @@ const FENCE: &str = "```";
 pub enum Step {
     /// The folder of the repository in which all terminals begin, in place of an empty one.
     In(String),
+    /// A page whose steps come first, up to the one that starts the proxy.
+    After(String),
     /// Servers, tools and further ports.
     Needs(Vec<String>),
     /// A block that the reader saves as this file.
@@ -50,6 +52,7 @@ fn parse(mark: &str, rest: &[&str]) -> Option<Step> {
     let words: Vec<&str> = mark.strip_suffix("-->")?.split_whitespace().collect();
     Some(match words[..] {
         ["in", folder] => Step::In(folder.to_owned()),
+        ["after", page] => Step::After(page.to_owned()),
         ["needs", ref names @ ..] => {
             Step::Needs(names.iter().map(|&name| name.to_owned()).collect())
         }
