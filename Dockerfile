@@ -25,4 +25,5 @@ WORKDIR /etc/idempotency
 USER 101:101
 # `run` must be the first process, because it drains Envoy at SIGTERM.
 ENTRYPOINT []
-CMD ["idempotency", "run"]
+# Without --config, `run` refuses a file that belongs to another user, as a mounted file often does.
+CMD ["idempotency", "run", "--config", "idempotency.yaml"]

@@ -4,7 +4,7 @@
 OTHER_SYSTEM := $(filter-out Linux,$(shell uname -s 2>/dev/null))
 ifneq (,$(OTHER_SYSTEM))
 ifneq (,$(filter run test,$(MAKECMDGOALS)))
-$(error This needs Linux on x86-64, and this system is $(OTHER_SYSTEM). Use a virtual machine or a container)
+$(error This needs Linux on x86-64, and this system is $(OTHER_SYSTEM). With Docker, try `docker compose up` instead: see README.md)
 endif
 endif
 

@@ -1,4 +1,4 @@
-"""The sample service of the guides, on port 3000 or that of its argument. It has no protection of its own: each POST makes a payment.
+"""The sample service of the guides, on 127.0.0.1:3000 or the [HOST:]PORT of its argument. It has no protection of its own: each POST makes a payment.
 
     POST /any/path              answers 201 with the payment's id
     POST /any/path?delay=5      makes the payment, and answers after 5 seconds
@@ -65,8 +65,10 @@ class Service(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
-    server = ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1]) if sys.argv[1:] else 3000), Service)
-    print(f"listening on http://127.0.0.1:{server.server_port}")
+    host, _, port = (sys.argv[1] if sys.argv[1:] else "3000").rpartition(":")
+    host = host or "127.0.0.1"
+    server = ThreadingHTTPServer((host, int(port)), Service)
+    print(f"listening on http://{host}:{server.server_port}")
     try:
         server.serve_forever()
     except KeyboardInterrupt:

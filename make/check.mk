@@ -99,7 +99,7 @@ lint-rustdoc:
 .PHONY: lint-shell
 lint-shell:
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
-	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard deploy/restart/*.sh scripts/*.sh tests/*.sh tests/systemd/guest/*.sh tests/system/install/stand-ins/*))
+	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard deploy/restart/*.sh deploy/run/healthcheck scripts/*.sh tests/*.sh tests/systemd/guest/*.sh tests/system/install/stand-ins/*))
 	shellcheck --shell bash examples/clients/*.sh
 
 .PHONY: lint-python
@@ -112,6 +112,7 @@ lint-types:
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --cache-dir /dev/null \
 	    $(wildcard $(patsubst %,examples/%/*.py,grpc streams web webhooks))
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null tests/systemd
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null tests/containers
 	@# They import intent.py, which is older than this check.
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --follow-imports skip --cache-dir /dev/null \
 	    examples/clients/pay.py examples/clients/with_*.py

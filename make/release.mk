@@ -1,6 +1,6 @@
 # The files of a release, and their checks: see docs/dev/release.md.
 
-PARTS ?= advisories dist dist-test install-test systemd-test compat test-repeats e2e-matrix fuzz native-miri native-asan clients chaos
+PARTS ?= advisories dist dist-test install-test systemd-test containers-test compat test-repeats e2e-matrix fuzz native-miri native-asan clients chaos
 
 ##@ Release
 
@@ -35,6 +35,10 @@ systemd-test: systemd-test-tools $(if $(COMMAND),,build) ## reboot and restart t
 	@$(if $(COMMAND),,cargo build $(WORKSPACE) --bin idempotency)
 	@envoy=$$(scripts/tool.sh envoy); gunicorn=$$(scripts/tool.sh gunicorn); \
 	python3 -B tests/systemd/main.py --command '$(or $(COMMAND),$(TARGET_DIR)/debug/idempotency)' --envoy "$$envoy" --gunicorn "$$gunicorn" $(ARGS)
+
+.PHONY: containers-test
+containers-test: containers-test-tools ## build the container image, and follow the manual with Docker Compose; DOCKER_HOST=… ARGS=--no-build
+	@python3 -B tests/containers/main.py $(ARGS)
 
 .PHONY: dist-test
 dist-test: dist-test-tools setup ## check that dist/ is reproducible, and that its archive, wheel, image and CLI work (as root on Debian)

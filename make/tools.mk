@@ -48,6 +48,10 @@ install-test-tools:
 systemd-test-tools:
 	@scripts/require.sh $(if $(COMMAND),,$(BUILD_TOOLS)) $(NAMESPACE_TOOLS) python3 pip curl redis-server postgres systemctl dbus-daemon ip nsenter setpriv
 
+.PHONY: containers-test-tools
+containers-test-tools:
+	@scripts/require.sh docker python3 curl openssl
+
 .PHONY: compat-tools
 compat-tools:
 	@scripts/require.sh $(TEST_TOOLS) postgres git micromamba
