@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::check::SQL_STORE_TIMEOUT;
 use super::fingerprint::BodyPart;
 use super::key_source::KeyPart;
 use super::reader::field::Field;
@@ -11,7 +10,7 @@ use super::reader::value::{SizeLimit, shown};
 use super::scope::{CertificateField, Scope, ScopePart};
 use super::settings::{
     Dialect, InFlight, LimitSettings, MissingKey, OnFailure, OnStoreError, ProtectSettings,
-    RuleSettings, SharedSettings, StoreSettings, in_rule,
+    RuleSettings, SQL_STORE_TIMEOUT, SharedSettings, StoreSettings, in_rule,
 };
 use super::statuses::ListedStatus;
 use crate::encoding::json_pointer::Selection;

@@ -16,7 +16,6 @@ use idempotency_model::paths::route_table;
 
 use crate::detachment::{Detachment, Inputs, may_take_any_route};
 use crate::pinning::{HOSTS, ROUTES, cluster_names};
-use crate::resources::breakers;
 
 /// An unknown extension in these fields of a cluster may take time to choose a host.
 const HOST_CHOOSERS: [&str; 2] = ["cluster_type", "load_balancing_policy"];
@@ -32,8 +31,14 @@ pub struct PausePlan {
 }
 
 impl PausePlan {
-    /// Excludes each cluster that this manager's payments may reach without a pinned route.
-    pub fn add_manager(&mut self, inputs: Inputs<'_>, detachment: &Detachment<'_>) {
+    /// Excludes each cluster that this manager's payments may reach without a pinned route. The
+    /// `separable` clusters get a circuit breaker for their payments alone.
+    pub fn add_manager(
+        &mut self,
+        inputs: Inputs<'_>,
+        detachment: &Detachment<'_>,
+        separable: &HashSet<&str>,
+    ) {
         let config = inputs.config;
         let Some(table) = detachment.hop.execution.static_routes() else {
             self.excludes_all = true;
@@ -46,7 +51,6 @@ impl PausePlan {
         let escaping_rules = RuleSet::filtered(config, escapes_pause);
         let all_rules = RuleSet::new(config);
         let takes_any_route = may_take_any_route(&detachment.hop);
-        let separable = breakers::separable_clusters(inputs.manifest);
         let may_wait_uncounted = may_wait_before_breaker(detachment);
 
         route_table::walk(table, config, |visited| {

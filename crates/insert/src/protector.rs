@@ -13,6 +13,7 @@ use crate::execution::{ExecutionListener, ExecutionParts, Executions, Features, 
 use crate::guard_plan::Guarded;
 use crate::notices::Notices;
 use crate::pause::PausePlan;
+use crate::resources::breakers;
 use crate::route_plan::Planner;
 use crate::routes::{Routes, TABLE};
 use crate::{access_log, advice, cors, guard, limits, pinning, settings, skipping, tracing};
@@ -192,7 +193,9 @@ impl Protector<'_> {
             access_log::skip_executed(hop, self.filter, manager, &mut self.notices.changes)?;
         }
 
-        self.pause_plan.add_manager(self.inputs, detachment);
+        let separable = breakers::separable_clusters(self.inputs.manifest);
+        self.pause_plan
+            .add_manager(self.inputs, detachment, &separable);
         Ok((self.executions.add(listener), detached))
     }
 

@@ -10,7 +10,7 @@ mod store;
 
 pub use self::execution::MIN_EXECUTION_BYTES;
 pub use self::store::{
-    QUEUED_TIMEOUTS, SQL_STORE_TIMEOUT, longest_store_timeout, sql_store_timeout, store_queue_time,
+    QUEUED_TIMEOUTS, longest_store_timeout, sql_store_timeout, store_queue_time,
 };
 
 use std::collections::BTreeMap;

@@ -11,8 +11,8 @@ use crate::config::reader::problem::Problems;
 use crate::config::reader::text::Text;
 use crate::config::reader::value::{Value, shown};
 use crate::config::settings::{
-    Dialect, GatewaySettings, InFlight, OnStoreError, RedisSettings, RuleSettings, ServiceSettings,
-    SharedSettings, StoreSettings,
+    Dialect, GatewaySettings, InFlight, OnStoreError, RedisSettings, RuleSettings,
+    SQL_STORE_TIMEOUT, ServiceSettings, SharedSettings, StoreSettings,
 };
 
 /// Builds the store's configuration. Returns `None` if a setting is missing or invalid, which has
@@ -180,8 +180,6 @@ fn check_records_fit(max_records: &Field<u32>, max_bytes: &Field<u64>, problems:
 /// A lease is renewed after a third of its TTL, and retried by two thirds. A timeout of a quarter
 /// lets the retry finish before the lease expires.
 const TIMEOUTS_IN_LEASE: u32 = 4;
-/// Each of two attempts gets half of this, and may wait for the previous commit before its own.
-pub const SQL_STORE_TIMEOUT: Duration = Duration::from_secs(4);
 /// An operation waits for its turn for this many timeouts.
 pub const QUEUED_TIMEOUTS: u32 = 8;
 /// That many of the timeouts for an SQL store would outlast a gateway's timeout, and a stop of Envoy.

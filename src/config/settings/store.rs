@@ -14,6 +14,8 @@ use crate::config::reader::value::{
 
 /// The default of `store.redis.key_prefix`, for commands that are given no configuration.
 pub const DEFAULT_KEY_PREFIX: &str = "idem:";
+/// Each of two attempts gets half of this, and may wait for the previous commit before its own.
+pub const SQL_STORE_TIMEOUT: Duration = Duration::from_secs(4);
 
 words! {
     /// What happens to a new key when the table is full.
