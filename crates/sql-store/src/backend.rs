@@ -14,6 +14,10 @@ use idempotency::record::row::Now;
 use crate::error::Error;
 use crate::key::Key;
 
+/// Follows the news that a store was created, which is all that shows of a lost volume.
+pub const NEW_STORE_RISK: &str =
+    "If there were records before, they are gone, and retries of those payments would run again";
+
 /// A connection to a database.
 pub trait Backend: Send {
     /// Returns the row of each key as of one moment, also an expired one, and the time.

@@ -29,7 +29,7 @@ mod typo;
 mod uploads;
 mod wire;
 
-pub use self::backend::{Backend, Listed, Page, Row, Swap, Wanted};
+pub use self::backend::{Backend, Listed, NEW_STORE_RISK, Page, Row, Swap, Wanted};
 pub use self::batch::{Batches, Job, execute};
 pub use self::engine::{Engine, OnOutcome, Outcome, Reopen};
 pub use self::error::{Error, ErrorKind};

@@ -137,7 +137,7 @@ async fn assert_own_schema_is_enough(postgres: &Postgres) {
     );
     wait_log(
         &StoreService::ready(with_password_variable(postgres, "own")).await,
-        "in a new table",
+        "in a new table. If there were records before, they are gone, and retries",
     )
     .await;
 }

@@ -7,6 +7,7 @@ use super::monitor::{Findings, Monitor};
 use super::server::Postgres;
 use super::stalls::StallGuard;
 use super::{Connection, Latest};
+use crate::backend::NEW_STORE_RISK;
 use crate::error::Error;
 
 pub struct Connector {
@@ -49,7 +50,10 @@ impl Connector {
             if has_tried && connection.is_new {
                 // The first attempt has failed, so the messages at startup could not report the new
                 // table.
-                log::info!("records are in {}, in a new table", self.server);
+                log::info!(
+                    "records are in {}, in a new table. {NEW_STORE_RISK}",
+                    self.server
+                );
             }
             // No payment waits yet, and a table with room must not seem full to the first ones. If
             // this fails, the monitor tries again.

@@ -2,7 +2,7 @@
 
 use idempotency::config::{Config, OnAbandoned, OnFailure, StoreConfig};
 use idempotency_runner::{Database, Started};
-use idempotency_sql_store::Location;
+use idempotency_sql_store::{Location, NEW_STORE_RISK};
 
 use crate::capacity::{self, Server};
 use crate::output::WARNING_LABEL;
@@ -35,14 +35,15 @@ pub fn store(started: &Started<'_>) -> (&'static str, String) {
         Location::File(_) => ("sqlite", "file"),
         Location::Postgres(_) => ("postgres", "table"),
     };
-    let age = if *is_new { "a new" } else { "an existing" };
     let limit = size_limit
         .map(|bytes| format!(", up to {}", size(bytes)))
         .unwrap_or_default();
-    (
-        name,
-        format!("records are in {location} ({age} {container}{limit})"),
-    )
+    let line = if *is_new {
+        format!("records are in {location} (a new {container}{limit}). {NEW_STORE_RISK}")
+    } else {
+        format!("records are in {location} (an existing {container}{limit})")
+    };
+    (name, line)
 }
 
 fn size(bytes: u64) -> String {

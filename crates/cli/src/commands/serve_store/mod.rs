@@ -11,7 +11,7 @@ use idempotency_options::{
     self as resolved, Database, SERVICE_TOKEN as TOKEN, StoreArgs, parse_duration,
 };
 use idempotency_redis_client::Redis;
-use idempotency_sql_store::Purpose;
+use idempotency_sql_store::{NEW_STORE_RISK, Purpose};
 use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -166,12 +166,11 @@ impl Args {
         let opened = location
             .serve(Purpose::Service, size_limit)
             .map_err(idempotency_runner::Error::from)?;
-        let table = if opened.is_new {
-            ", in a new table"
+        if opened.is_new {
+            log::info!("records are in {location}, in a new table. {NEW_STORE_RISK}");
         } else {
-            ""
-        };
-        log::info!("records are in {location}{table}");
+            log::info!("records are in {location}");
+        }
         for risk in &opened.risks {
             log::warn!("the database: {risk}");
         }
