@@ -101,7 +101,7 @@ async fn a_redis_behind_a_store_service_gets_the_same_warnings() {
     folder
         .run("protect")
         .expect(0, "Redis has 100 MiB, but the quotas")
-        .expect(0, "make sure that `serve-store` runs with --min-replicas");
+        .expect(0, "start `run` or `serve-store` with --min-replicas");
 }
 
 #[test]

@@ -27,7 +27,8 @@ async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
     );
     folder
         .run("protect")
-        .expect(0, "next: idempotency serve-store");
+        .expect(0, "next: idempotency run\n")
+        .expect(0, "\n  idempotency serve-store");
 
     let mut store_service = folder.serve_store().await;
     let service = FakeService::start().await;

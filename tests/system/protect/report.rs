@@ -123,10 +123,10 @@ fn a_store_service_that_is_added_later_is_among_the_next_steps_once() {
     let service = "store_service: 0.0.0.0:9000\n  seen_by_envoy: { address: 127.0.0.2:9000 }";
     folder.edit("idempotency.yaml", REDIS, &format!("{REDIS}\n  {service}"));
 
-    folder.protect_offline().expect(
-        0,
-        "secret in IDEMPOTENCY_STORE_TOKEN\nnext: idempotency serve-store",
-    );
+    folder
+        .protect_offline()
+        .expect(0, "secret in IDEMPOTENCY_STORE_TOKEN\n")
+        .expect(0, "\n  idempotency serve-store");
 
     let again = folder.protect_offline().expect(0, "");
     assert!(!again.out.contains("serve-store"), "{again:?}");

@@ -139,6 +139,34 @@ async fn a_harmless_change_gets_no_finding_and_the_address_to_drain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_run_says_whether_the_running_envoy_lacks_the_output() {
+    const LACKS: &str = "doesn't have this configuration yet";
+    let mut deployment = Deployment::start().await;
+
+    for (file, old, new) in [
+        ("envoy.yaml", "prefix: /search", "prefix: /find"),
+        (
+            SETTINGS,
+            "mode: enforce",
+            "mode: enforce\n  failed_ttl: 900h",
+        ),
+    ] {
+        let unchanged = deployment.folder.run("protect").expect(0, "");
+        assert!(!unchanged.out.contains(LACKS), "{unchanged:?}");
+
+        deployment.folder.edit(file, old, new);
+        for _ in 0..2 {
+            let ended = deployment.folder.run("protect");
+            ended.expect(0, LACKS).expect(0, "docker compose restart");
+        }
+
+        drop(deployment.envoy);
+        let (admin, service) = (&deployment.admin, &deployment.service);
+        deployment.envoy = deployment.folder.start_envoy_at(admin, service).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_store_service_that_still_serves_the_trial_database_keeps_the_rule_from_being_enforced() {
     let postgres = Postgres::start();
     let [trial, production] = ["trial", "production"].map(|name| postgres.create_database(name));
@@ -155,13 +183,13 @@ async fn a_store_service_that_still_serves_the_trial_database_keeps_the_rule_fro
     folder.edit(SETTINGS, &trial, &production);
     for _ in 0..2 {
         let ended = folder.run("protect");
-        ended.expect(0, "\nnext: restart idempotency serve-store\nnext: envoy -c");
+        ended.expect(0, "\n  restart idempotency serve-store\n  envoy -c");
     }
 
     folder.edit(SETTINGS, "mode: shadow", "mode: enforce");
     let refused = without_writing(&folder, || folder.run("protect"))
         .expect(exit::FINDINGS, "serves a different store than envoy.store")
-        .expect(exit::FINDINGS, "restart `serve-store`");
+        .expect(exit::FINDINGS, "restart `idempotency run` or `serve-store`");
     assert!(!refused.err.contains(&trial), "{refused:?}");
 
     store_service.stop().await;

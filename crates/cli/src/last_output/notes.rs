@@ -20,6 +20,7 @@ const BOOTSTRAP_DIGEST: &str = "bootstrap_digest";
 /// Enough to tell an edit; nothing relies on a digest against forgery.
 const DIGEST_DIGITS: usize = 16;
 
+#[derive(PartialEq)]
 pub struct Notes {
     /// The name of the file of settings, without its folder.
     pub source: String,

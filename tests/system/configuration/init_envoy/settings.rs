@@ -185,6 +185,20 @@ fn the_admin_settings_fill_only_what_is_missing_and_safe() {
 }
 
 #[test]
+fn init_says_why_it_leaves_the_pause_off() {
+    for (host, is_told) in [("0.0.0.0", true), ("127.0.0.1", false)] {
+        let address = format!("{{ address: {host}, port_value: 9901 }}");
+        let admin = format!("admin: {{ address: {{ socket_address: {address} }} }}");
+        let folder = Folder::with(&format!("{admin}\n{SHOP}"));
+
+        let ended = folder.init(&format!("{REDIS} {PAYMENTS}")).expect(0, "");
+
+        let warning = "you can't pause payments";
+        assert_eq!(ended.err.contains(warning), is_told, "{ended:?}");
+    }
+}
+
+#[test]
 fn new_ports_do_not_collide_with_a_listener_or_a_service() {
     // The admin interface defaults to port 9901, which the second listener has. The store service
     // defaults to 9000, to which this edit moves the shop's service.

@@ -11,6 +11,7 @@ use super::comparison::error;
 use super::files::Files;
 use crate::exit::Failure;
 use crate::generated::comparison::Comparison;
+use crate::last_output::notes::Notes;
 use crate::running::envoy::{RunningEnvoy, admin_url};
 use crate::running::store_service::{ask_for_digest, store_digest};
 
@@ -22,6 +23,7 @@ pub struct Deployed {
     /// The admin interface of the last output, or else that of the new one.
     pub admin_url: Option<String>,
     pub envoy: Result<RunningEnvoy, String>,
+    is_envoy_outdated: bool,
     /// `None` if the settings need no store service.
     store_service: Option<Result<StoreService, String>>,
 }
@@ -63,6 +65,7 @@ impl Deployed {
             return Ok(Self {
                 admin_url: urls.first().cloned(),
                 envoy: Err(OFFLINE.to_owned()),
+                is_envoy_outdated: false,
                 store_service: None,
             });
         }
@@ -70,9 +73,14 @@ impl Deployed {
         let service_address = section.store.service;
         let store_service =
             service_address.map(|address| StoreService::ask(address, section, files));
+        let envoy = first_envoy(&urls);
+        let is_envoy_outdated = envoy
+            .as_ref()
+            .is_ok_and(|envoy| files.is_module_new || !has_same_inputs(&envoy.dump, result));
         Ok(Self {
             admin_url: urls.first().cloned(),
-            envoy: first_envoy(&urls),
+            envoy,
+            is_envoy_outdated,
             store_service,
         })
     }
@@ -80,6 +88,11 @@ impl Deployed {
     /// The running Envoy, unless it lacks the filter, as before a first deployment.
     pub fn protected_envoy(&self) -> Option<&RunningEnvoy> {
         self.envoy.as_ref().ok().filter(|envoy| envoy.has_filter())
+    }
+
+    /// The running Envoy, if it lacks the new output.
+    pub fn outdated_envoy(&self) -> Option<&RunningEnvoy> {
+        self.envoy.as_ref().ok().filter(|_| self.is_envoy_outdated)
     }
 
     /// Whether a running store service is known to serve another store than the settings name.
@@ -107,8 +120,8 @@ impl Deployed {
              those requests would run again",
             service.address
         );
-        let advice = "if no Envoy enforces a rule yet, restart `serve-store`, and run this command again. Otherwise, \
-            your records are in the store that the store service uses now, so set envoy.store to that store, and pass \
+        let advice = "if no Envoy enforces a rule yet, restart `idempotency run` or `serve-store`, and run this command again. \
+            Otherwise, your records are in the store that the store service uses now, so set envoy.store to that store, and pass \
             --allow changed-store. If this store service belongs to another environment, pass --offline";
         comparison.add_unless_allowed(error(Code::ChangedStore, message, advice.to_owned()), allow);
     }
@@ -157,6 +170,18 @@ impl StoreService {
         };
         Ok(Self { address, serves })
     }
+}
+
+/// Whether both have the filter's same settings. Outputs with notes also tell an edit of the user's
+/// Envoy file.
+fn has_same_inputs(dump: &File, result: &File) -> bool {
+    let inputs = |file: &File| {
+        let notes = Notes::read(file, &file.manifest().ok()?).ok()?;
+        let settings = file.plugin(None).ok()?.as_written().to_json();
+        Some((notes, settings))
+    };
+
+    inputs(dump) == inputs(result)
 }
 
 /// The Envoy at the first of these admin addresses that answers.

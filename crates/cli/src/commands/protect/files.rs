@@ -16,7 +16,7 @@ use crate::replace_file;
 use crate::wasm::{self, MODULE};
 
 pub struct Files {
-    settings: PathBuf,
+    pub settings: PathBuf,
     /// The user's own file.
     pub bootstrap: File,
     pub output: PathBuf,

@@ -6,6 +6,7 @@ mod files;
 mod probe;
 mod report;
 mod reported;
+mod steps;
 mod store;
 
 use std::path::{Path, PathBuf};
@@ -32,7 +33,8 @@ use crate::output::Output;
 ///
 /// Writes two files: the Wasm module, and a copy of your Envoy's configuration with the filter added.
 /// The settings come from the section `envoy` of idempotency.yaml, which `init --envoy` writes. Run
-/// this command again after each change to your files, and then restart Envoy.
+/// this command again after each change to your files, and then restart `idempotency run`, or the Envoy
+/// that you start yourself.
 ///
 /// Before it writes anything, it compares the new configuration with the one that it wrote last. It
 /// also compares with the running Envoy and the running store service, if they answer. If the change

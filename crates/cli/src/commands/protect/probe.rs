@@ -22,11 +22,11 @@ const REMEDY: &str = "check envoy.store and its credentials, or start the store.
     for example in CI or during an outage, pass --offline";
 const REPLICA: &str = "Redis has a replica, but Envoy can't wait until a record has been replicated. After a failover, \
     the latest records may be missing, so retries of those payments can run again\n  -> add envoy.store_service, and \
-    start `serve-store` with --min-replicas (docs/reference/redis.md#replicas). Alternatively, use PostgreSQL with a \
+    start `run` or `serve-store` with --min-replicas (docs/reference/redis.md#replicas). Alternatively, use PostgreSQL with a \
     synchronous standby, or never promote the replica";
 const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until each record has been \
-    replicated, retries of the latest payments can run again after a failover\n  -> make sure that `serve-store` runs \
-    with --min-replicas (docs/reference/redis.md#replicas). `protect` can't check that";
+    replicated, retries of the latest payments can run again after a failover\n  -> make sure that you start `run` or \
+    `serve-store` with --min-replicas (docs/reference/redis.md#replicas). `protect` can't check that";
 
 /// The clients of the stores give advice for a command with flags.
 #[rustfmt::skip]

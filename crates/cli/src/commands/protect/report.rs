@@ -1,17 +1,16 @@
 //! What `protect` prints: the differences and the warnings on standard error, and what it has written
 //! on standard output.
 
-use std::path::Path;
-
 use idempotency::config::Config;
 use idempotency_insert::{Diagnostic, Inserted};
-use idempotency_options::{EnvoySection, SERVICE_TOKEN, StoreSettings};
+use idempotency_options::EnvoySection;
 use serde_json::{Map, Value, json};
 
 use super::deployed::Deployed;
 use super::files::Files;
 use super::probe::Probe;
 use super::reported;
+use super::steps::Steps;
 use crate::capacity;
 use crate::exit::Exit;
 use crate::generated::comparison::{Comparison, NOT_WRITTEN};
@@ -111,7 +110,7 @@ impl Report<'_> {
         if self.replaces_module() && self.section.store.service.is_some() {
             messages.push(format!(
                 "the Wasm module is now version {VERSION}, and an older store service may refuse its requests\n  -> \
-                 upgrade and restart every `serve-store` before you restart Envoy"
+                 if you start the store service yourself, upgrade and restart every `serve-store` before you restart Envoy"
             ));
         }
 
@@ -147,66 +146,12 @@ impl Report<'_> {
         let has_active_rule = self.config.active_rules().next().is_some();
         lines.extend(capacity.or(has_active_rule.then(|| NO_LIMIT.to_owned())));
 
-        // Payments get 503 while the store service restarts, so Envoy stops first.
-        lines.extend(self.step_to_drain());
-        lines.extend(self.steps_for_store_service());
-        lines.push(self.step_to_start());
+        let steps = Steps {
+            section: self.section,
+            files,
+            deployed: self.deployed,
+        };
+        lines.extend(steps.lines());
         lines.join("\n") + "\n"
-    }
-
-    fn steps_for_store_service(&self) -> Vec<String> {
-        let store = &self.section.store;
-        let last = self.files.last.as_ref();
-        let last_store = last.and_then(|last| last.store.as_ref());
-        let serves_other_store = self.deployed.serves_other_store();
-        if store.service.is_none() || (last_store == Some(store) && !serves_other_store) {
-            return Vec::new();
-        }
-
-        let mut steps = Vec::new();
-        if store.needs_token() && !last_store.is_some_and(StoreSettings::needs_token) {
-            steps.push(format!(
-                "next: give `serve-store` and Envoy the same secret in {SERVICE_TOKEN}"
-            ));
-        }
-
-        let was_served =
-            serves_other_store || last_store.is_some_and(|store| store.service.is_some());
-        let verb = if was_served { "restart " } else { "" };
-        steps.push(format!("next: {verb}idempotency serve-store"));
-        steps
-    }
-
-    fn step_to_start(&self) -> String {
-        let section = self.section;
-        let output = shlex::try_quote(&section.output).unwrap_or_default();
-        let place = if section.folder == Path::new("") {
-            String::new()
-        } else {
-            format!(", in {}", section.folder.display())
-        };
-
-        format!("next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate")
-    }
-
-    fn step_to_drain(&self) -> Option<String> {
-        if self.files.last.is_none() && self.deployed.protected_envoy().is_none() {
-            return None;
-        }
-
-        let running = self.deployed.envoy.as_ref().ok();
-        let admin_url = running
-            .map(|envoy| &envoy.address)
-            .or(self.deployed.admin_url.as_ref());
-        let drain = match admin_url {
-            Some(url) => {
-                let url = shlex::try_quote(url).unwrap_or_default();
-                format!("idempotency drain {url} --stop")
-            }
-            None => "drain it at its admin interface, and stop it".to_owned(),
-        };
-        Some(format!(
-            "next, for one running Envoy after the other: {drain}"
-        ))
     }
 }

@@ -40,7 +40,7 @@ pub fn describe_difference(
         return Ok(Some(format!(
             "this Envoy uses a different {setting} than {output}, so its counters say nothing about the \
              configuration in this folder\n    -> don't enforce yet. This may be another environment's \
-             Envoy. Start Envoy with {output}, and also `serve-store` if you use it. Or specify the address \
+             Envoy. Start Envoy with {output}, as `idempotency run` does. Or specify the address \
              of an Envoy that already runs with that file"
         )));
     }

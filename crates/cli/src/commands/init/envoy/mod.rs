@@ -27,6 +27,7 @@ pub fn yaml(
     output: &Output,
 ) -> Result<String, Failure> {
     let survey = read(args, bootstrap)?;
+    output.warn_of(section::pause_warning(&survey));
 
     let mut options = args.rules.clone();
     if let Some(Caller::Jwt(claim)) = &options.scope {

@@ -26,7 +26,7 @@ pub fn files(args: &Args, bootstrap: &Path) -> Vec<RunSetting> {
         setting(
             "output",
             json!(unused_output_name(&args.file, bootstrap)),
-            "`protect` writes a copy of your configuration with the filter to this file. Start Envoy with this file.",
+            "`protect` writes a copy of your configuration with the filter to this file. `idempotency run` starts Envoy with it.",
         ),
     ];
     if !args.listener.is_empty() {
@@ -43,7 +43,7 @@ pub fn admin(survey: &Survey) -> Vec<RunSetting> {
         settings.push(setting(
             "admin",
             json!(unused_address(survey, ADMIN_PORT)),
-            "The address of Envoy's admin interface, which you need for metrics and for `idempotency drain`.\n\
+            "The address of Envoy's admin interface, which you need for metrics and to drain Envoy at a stop.\n\
              Keep it private, because anyone who can reach it can stop Envoy.",
         ));
     }
@@ -57,6 +57,15 @@ pub fn admin(survey: &Survey) -> Vec<RunSetting> {
     }
 
     settings
+}
+
+/// Says why `admin` has left out the runtime layer, if the user could miss it.
+pub fn pause_warning(survey: &Survey) -> Option<&'static str> {
+    (survey.admin == Admin::Exposed && !survey.has_admin_layer).then_some(
+        "you can't pause payments for a deploy, because other machines may reach your Envoy's admin interface, and \
+         could then change its settings\n  -> put that interface on 127.0.0.1 or behind a firewall, and add \
+         `admin_layer: true` to the section `envoy`",
+    )
 }
 
 /// An address on loopback, with the first port from `usual` on that the bootstrap doesn't name.

@@ -52,8 +52,8 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
                 survey,
                 StoreSettings::DEFAULT_SERVICE.port()
             )),
-            "Envoy reaches the store through `idempotency serve-store`, which listens at this address.\n\
-             That command must run whenever Envoy runs.",
+            "Envoy reaches the store through the store service, which listens at this address.\n\
+             `idempotency run` starts it. If you start Envoy yourself, also start `idempotency serve-store`.",
         ));
     }
 

@@ -1,0 +1,139 @@
+//! What the user must do after `protect`, so that Envoy runs with the new output.
+
+use std::path::Path;
+
+use idempotency_options::{EnvoySection, SERVICE_TOKEN, Store, StoreSettings};
+
+use super::deployed::Deployed;
+use super::files::Files;
+use crate::config_file;
+
+const HOW_TO_RESTART: &str = "  under systemd: systemctl restart envoy-idempotency-run\n  \
+    under Compose: docker compose restart envoy, with the name of Envoy's service. `up -d` restarts nothing";
+
+pub struct Steps<'a> {
+    pub section: &'a EnvoySection,
+    pub files: &'a Files,
+    pub deployed: &'a Deployed,
+}
+
+impl Steps<'_> {
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+
+        if let Some(envoy) = self.deployed.outdated_envoy() {
+            lines.push(format!(
+                "the Envoy at {} doesn't have this configuration yet",
+                envoy.address
+            ));
+        }
+        lines.extend(self.share_token());
+
+        // Before the first `run`, the user may have run `protect` several times.
+        if self.deployed.protected_envoy().is_none() {
+            lines.push(self.start_run());
+        }
+        if self.may_be_running() {
+            lines.push(self.restart_run());
+        }
+
+        // Payments get 503 while the store service restarts, so Envoy stops first.
+        lines.push("or, if you start Envoy yourself:".to_owned());
+        let by_hand = [
+            self.drain(),
+            self.start_store_service(),
+            Some(self.start_envoy()),
+        ];
+        lines.extend(by_hand.iter().flatten().map(|step| format!("  {step}")));
+        lines
+    }
+
+    fn may_be_running(&self) -> bool {
+        self.files.last.is_some() || self.deployed.protected_envoy().is_some()
+    }
+
+    fn last_store(&self) -> Option<&StoreSettings> {
+        self.files.last.as_ref()?.store.as_ref()
+    }
+
+    fn share_token(&self) -> Option<String> {
+        let had_token = self.last_store().is_some_and(StoreSettings::needs_token);
+
+        (self.section.store.needs_token() && !had_token).then(|| {
+            format!("next: give the store service and Envoy the same secret in {SERVICE_TOKEN}")
+        })
+    }
+
+    fn start_run(&self) -> String {
+        let section = self.section;
+        let mut command = "next: idempotency run".to_owned();
+
+        if self.files.settings != Path::new(config_file::NAME) {
+            let settings = self.files.settings.to_string_lossy();
+            let settings = shlex::try_quote(&settings).unwrap_or_default();
+            command = format!("{command} --config {settings}");
+        }
+
+        let starts_service =
+            section.store.service.is_some() && section.seen_by_envoy.address.is_none();
+        let is_redis = matches!(section.store.store(&section.folder), Ok(Store::Redis(_)));
+        if starts_service && is_redis {
+            command.push_str(" --min-replicas N, with the number of Redis's replicas");
+        }
+        command
+    }
+
+    fn restart_run(&self) -> String {
+        let lead = if self.deployed.protected_envoy().is_some() {
+            "next: restart `idempotency run`"
+        } else {
+            "if that runs already, restart it"
+        };
+
+        format!("{lead}, for one Envoy after the other\n{HOW_TO_RESTART}")
+    }
+
+    fn drain(&self) -> Option<String> {
+        if !self.may_be_running() {
+            return None;
+        }
+
+        let running = self.deployed.envoy.as_ref().ok();
+        let admin_url = running
+            .map(|envoy| &envoy.address)
+            .or(self.deployed.admin_url.as_ref());
+        Some(match admin_url {
+            Some(url) => {
+                let url = shlex::try_quote(url).unwrap_or_default();
+                format!("idempotency drain {url} --stop")
+            }
+            None => "drain it at its admin interface, and stop it".to_owned(),
+        })
+    }
+
+    fn start_store_service(&self) -> Option<String> {
+        let store = &self.section.store;
+        let last_store = self.last_store();
+        let serves_other_store = self.deployed.serves_other_store();
+        if store.service.is_none() || (last_store == Some(store) && !serves_other_store) {
+            return None;
+        }
+
+        let was_served =
+            serves_other_store || last_store.is_some_and(|store| store.service.is_some());
+        let verb = if was_served { "restart " } else { "" };
+        Some(format!("{verb}idempotency serve-store"))
+    }
+
+    fn start_envoy(&self) -> String {
+        let section = self.section;
+        let output = shlex::try_quote(&section.output).unwrap_or_default();
+        let place = if section.folder == Path::new("") {
+            String::new()
+        } else {
+            format!("in {}: ", section.folder.display())
+        };
+
+        format!("{place}envoy -c {output} --disable-hot-restart --drain-strategy immediate")
+    }
+}
