@@ -58,6 +58,23 @@ fn the_systemd_unit_is_valid_and_hardened() {
 }
 
 #[test]
+fn the_unit_of_run_is_valid_and_hardened_and_lets_run_drain() {
+    let text = read("deploy/envoy-idempotency-run.service");
+    let lines = unit_lines(&text);
+
+    assert_has_the_three_sections(&lines);
+    assert_is_hardened(&lines);
+    assert_eq!(service_values(&lines, "MemoryDenyWriteExecute"), ["no"]);
+    assert_eq!(service_values(&lines, "KillMode"), ["mixed"]);
+    assert_systemd_accepts(&text);
+
+    // With the settings from `init`. Envoy and the store service then get 10 seconds each to end.
+    let drain_seconds = 190;
+    let stop_seconds: u64 = service_values(&lines, "TimeoutStopSec")[0].parse().unwrap();
+    assert!(stop_seconds > drain_seconds + 20);
+}
+
+#[test]
 fn the_store_services_unit_is_valid_and_hardened() {
     let text = read("deploy/envoy-idempotency-store.service");
     let lines = unit_lines(&text);
@@ -72,6 +89,7 @@ fn the_store_services_unit_is_valid_and_hardened() {
 fn every_unit_stops_before_the_stores() {
     for unit in [
         "deploy/envoy-idempotency.service",
+        "deploy/envoy-idempotency-run.service",
         "deploy/envoy-idempotency-store.service",
         "deploy/run/idempotency.service",
     ] {
@@ -175,6 +193,7 @@ fn the_advice_on_low_ports_names_every_setting_in_the_way() {
 
     for unit in [
         "deploy/envoy-idempotency.service",
+        "deploy/envoy-idempotency-run.service",
         "deploy/run/idempotency.service",
     ] {
         let text = read(unit);

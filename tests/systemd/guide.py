@@ -1,8 +1,9 @@
-"""Sets a machine up with the commands of docs/deploy/envoy.md."""
+"""Sets a machine up with the commands of docs/deploy/envoy.md, or with those of its reference for the two units."""
 
 import re
 import shlex
 from pathlib import Path
+from typing import NamedTuple
 
 from checks import Failure
 from machine import Machine
@@ -10,6 +11,7 @@ from payments import await_service
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = "docs/deploy/envoy.md"
+REFERENCE = "docs/reference/envoy.md"
 SQL_PAGE = "docs/deploy/sql.md"
 # Our units don't know these names, so only the guide's step keeps the store running during a drain.
 STORE_UNITS = {"postgres": "postgresql-17.service", "redis": "redis6.service"}
@@ -19,7 +21,18 @@ CLONE = "/opt"
 FIRST_FOLDER = "/root"
 
 
-def follow(machine: Machine, store: str) -> None:
+class Units(NamedTuple):
+    """One way to run Envoy under systemd, and the page that installs it."""
+
+    envoy: str
+    page: str
+
+
+RUN = Units("envoy-idempotency-run.service", PAGE)
+TWO_UNITS = Units("envoy-idempotency.service", REFERENCE)
+
+
+def follow(machine: Machine, store: str, units: Units) -> None:
     machine.run("cp /opt/guest/shop.service /etc/systemd/system/; systemctl enable --now shop")
     if store == "redis":
         start_redis(machine)
@@ -32,18 +45,31 @@ def follow(machine: Machine, store: str) -> None:
         block(f"test/{store}: run", "idempotency init"),
         block("test: run", "idempotency protect"),
         block("test: run", "s/mode: shadow/mode: enforce/"),
-        block("systemd: files"),
+        block("systemd: files", page=units.page),
     ]:
         machine.run(script, FIRST_FOLDER)
 
-    machine.run(block("systemd: unit").replace("postgresql.service", STORE_UNITS[store]), CLONE)
-    for step in [store, "enable"]:
-        machine.run(block(f"systemd: {step}"), CLONE)
+    install_unit(machine, store, units)
+    if units == TWO_UNITS:
+        for step in [store, "enable"]:
+            machine.run(block(f"systemd: {step}", page=REFERENCE), CLONE)
     protect_and_restart(machine)
 
 
+def install_unit(machine: Machine, store: str, units: Units) -> None:
+    machine.run(block("systemd: unit", page=units.page).replace("postgresql.service", STORE_UNITS[store]), CLONE)
+
+
+def installed_units(machine: Machine) -> Units:
+    return RUN if machine.path(f"/etc/systemd/system/{RUN.envoy}").exists() else TWO_UNITS
+
+
+def installed_store(machine: Machine) -> str:
+    return next(store for store, unit in STORE_UNITS.items() if machine.path(f"/etc/systemd/system/{unit}").exists())
+
+
 def protect_and_restart(machine: Machine) -> None:
-    machine.run(block("systemd: apply"))
+    machine.run(block("systemd: apply", page=installed_units(machine).page))
     await_service()
 
 

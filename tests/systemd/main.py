@@ -19,24 +19,43 @@ class Target(NamedTuple):
     """Cases that run one after the other on one machine."""
 
     store: str
+    units: guide.Units
     cases: list[Callable[[Machine], str]]
 
 
 WITH_EACH_STORE = [unit_cases.payments_that_run_during_a_reboot_are_replayed, unit_cases.a_newly_covered_refund_runs_once]
+WITH_RUN = [unit_cases.the_unit_comes_back_after_a_crash_of_envoy, unit_cases.a_signal_for_the_logs_restarts_nothing]
+SWITCH_TO_RUN = [unit_cases.the_switch_to_run_replays_running_payments, unit_cases.payments_that_run_during_a_reboot_are_replayed]
 TARGETS = {
-    "redis": Target("redis", [*WITH_EACH_STORE]),
+    "redis": Target("redis", guide.RUN, [*WITH_EACH_STORE, *WITH_RUN]),
     "postgres": Target(
         "postgres",
+        guide.RUN,
+        [
+            *WITH_EACH_STORE,
+            *WITH_RUN,
+            unit_cases.a_restart_of_envoy_applies_a_new_store_limit,
+            unit_cases.the_options_of_run_reach_the_store_service,
+            unit_cases.envoy_starts_while_the_database_is_down,
+            unit_cases.a_new_password_blocks_no_payment_and_works_after_the_restart_of_run,
+        ],
+    ),
+    "two-units-redis": Target("redis", guide.TWO_UNITS, [*WITH_EACH_STORE, *SWITCH_TO_RUN]),
+    "two-units-postgres": Target(
+        "postgres",
+        guide.TWO_UNITS,
         [
             *WITH_EACH_STORE,
             unit_cases.a_restart_of_envoy_applies_a_new_store_limit,
             unit_cases.a_stop_of_the_store_service_refuses_payments_but_blocks_none,
             unit_cases.envoy_starts_while_the_database_is_down,
             unit_cases.a_new_password_refuses_no_payment_and_works_after_a_restart_of_the_database,
+            *SWITCH_TO_RUN,
         ],
     ),
     "drop-in": Target(
         "redis",
+        guide.RUN,
         [
             drop_in_cases.the_drop_in_installs_as_its_comments_say,
             drop_in_cases.a_stop_waits_for_payments_and_leaves_no_pause,
@@ -78,7 +97,7 @@ def run_target(name: str, arguments: argparse.Namespace) -> bool:
         step = "the set-up"
         try:
             machine.boot()
-            guide.follow(machine, TARGETS[name].store)
+            guide.follow(machine, TARGETS[name].store, TARGETS[name].units)
             for case in TARGETS[name].cases:
                 step = case.__name__
                 print(f"ok {name}: {step}: {case(machine)}", flush=True)

@@ -1,10 +1,25 @@
-"""The units of Envoy and of the store service, through reboots and changes. Each case returns what it has measured."""
+"""The unit of `run`, and those of Envoy and of the store service, through reboots and changes. Each case returns what it has measured."""
 
 import os
+import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from checks import expect, until
-from guide import SETTINGS, SQL_PAGE, STORE_UNITS, block, protect_and_restart
+from guide import (
+    REFERENCE,
+    ROOT,
+    RUN,
+    SETTINGS,
+    SQL_PAGE,
+    STORE_UNITS,
+    TWO_UNITS,
+    block,
+    install_unit,
+    installed_store,
+    installed_units,
+    protect_and_restart,
+)
 from load import await_new_order, expect_all_paid_once, steady_orders
 from machine import Machine
 from payments import (
@@ -19,8 +34,8 @@ from payments import (
     send,
 )
 
-ENVOY = "envoy-idempotency.service"
 STORE_SERVICE = "envoy-idempotency-store.service"
+STORE_SERVICE_ADMIN_PORT = 9001
 DATABASE = STORE_UNITS["postgres"]
 
 
@@ -60,7 +75,7 @@ def a_restart_of_envoy_applies_a_new_store_limit(machine: Machine) -> str:
     machine.run(f"sed -i '/^envoy:/a\\  store_limit: 7GiB' {SETTINGS}; idempotency protect {SETTINGS}")
 
     with running_payments(machine) as responses:
-        machine.run(f"systemctl restart --no-block {ENVOY}")
+        machine.run(f"systemctl restart --no-block {installed_units(machine).envoy}")
         await_drain(machine)
     await_service()
 
@@ -84,7 +99,7 @@ def a_stop_of_the_store_service_refuses_payments_but_blocks_none(machine: Machin
 
 
 def envoy_starts_while_the_database_is_down(machine: Machine) -> str:
-    machine.run(f"systemctl stop {ENVOY} {STORE_SERVICE} {DATABASE}; systemctl start {ENVOY}")
+    machine.run(f"systemctl stop 'envoy-idempotency*' {DATABASE}; systemctl start {installed_units(machine).envoy}")
     await_service()
     key = new_key()
     expect_refusal(machine, key)
@@ -103,11 +118,10 @@ def a_new_password_refuses_no_payment_and_works_after_a_restart_of_the_database(
         machine.run(block("systemd: new password", page=SQL_PAGE), folder)
         await_new_order(orders)
         with running_payments(machine) as responses:
-            machine.run(block("systemd: apply password", page=SQL_PAGE))
+            machine.run(block("systemd: apply password with two units", page=SQL_PAGE))
         await_new_order(orders)
 
-    login = "PGPASSWORD=$(cat /root/old-password) psql postgres://idempotency@127.0.0.1/payments -c '' 2>&1 || true"
-    expect("authentication failed" in machine.run(login), "the old password still works")
+    expect_old_password_is_refused(machine)
     expect_all_paid_once(machine, orders)
 
     # Only a new connection needs the new password.
@@ -118,15 +132,104 @@ def a_new_password_refuses_no_payment_and_works_after_a_restart_of_the_database(
     return f"{len(orders)} orders paid at their first attempt, and {len(responses)} running payments replayed"
 
 
-def await_drain(machine: Machine) -> None:
+def a_new_password_blocks_no_payment_and_works_after_the_restart_of_run(machine: Machine) -> str:
+    folder = os.path.dirname(SETTINGS)
+    machine.run("cp password /root/old-password", folder)
+
+    with steady_orders(pay) as orders:
+        machine.run(block("systemd: new password", page=SQL_PAGE), folder)
+        await_new_order(orders)
+    with ThreadPoolExecutor(1) as terminal, running_payments(machine) as responses:
+        restart = terminal.submit(machine.run, block("systemd: apply password", page=SQL_PAGE))
+        await_drain(machine)
+    restart.result()
+    await_service()
+
+    expect_old_password_is_refused(machine)
+    expect_recovery(machine, new_key())
+    expect_all_paid_once(machine, orders)
+    for key, response in responses.items():
+        expect_one_run(machine, key, response)
+    return f"{len(orders)} orders paid at their first attempt, and {len(responses)} running payments replayed"
+
+
+def the_unit_comes_back_after_a_crash_of_envoy(machine: Machine) -> str:
+    key = new_key()
+    response = pay(key)
+    until("the result is stored", lambda: pay(key) == response)
+
+    run = machine.unit_property(RUN.envoy, "MainPID")
+    machine.run(f"kill -KILL {children_of_run(machine)['envoy']}")
+    until("systemd has restarted the unit", lambda: machine.unit_property(RUN.envoy, "MainPID") not in ("0", run))
+    await_service()
+
+    expect_recovery(machine, new_key())
+    expect_one_run(machine, key, response)
+    return "an earlier payment replayed"
+
+
+def a_signal_for_the_logs_restarts_nothing(machine: Machine) -> str:
+    command = re.findall(r"`(systemctl kill .*?)`", (ROOT / REFERENCE).read_text())[0]
+    children = children_of_run(machine)
+
+    machine.run(command)
+    until("Envoy has got the signal", lambda: "caught SIGUSR1" in machine.run(f"journalctl --unit {RUN.envoy} --lines 50"))
+    key = new_key()
+    expect_one_run(machine, key, pay(key))
+    expect(children_of_run(machine) == children, "a child of run has ended")
+    return f"{' and '.join(children)} kept running"
+
+
+def the_options_of_run_reach_the_store_service(machine: Machine) -> str:
+    options = re.findall(r"`(RUN_OPTIONS=.*?)`", (ROOT / REFERENCE).read_text())[0]
+    machine.run(f"(umask 077; echo '{options}' > /etc/envoy-idempotency/environment)")
+    protect_and_restart(machine)
+
+    until("the store service is ready", lambda: send("GET", "/readyz", {}, STORE_SERVICE_ADMIN_PORT).status == 200)
+    key = new_key()
+    expect_one_run(machine, key, pay(key))
+    return f"with {options}"
+
+
+def the_switch_to_run_replays_running_payments(machine: Machine) -> str:
+    install_unit(machine, installed_store(machine), RUN)
+
+    with ThreadPoolExecutor(1) as terminal, running_payments(machine) as responses:
+        switch = terminal.submit(machine.run, block("systemd: switch", page=REFERENCE))
+        await_drain(machine, TWO_UNITS.envoy)
+    switch.result()
+    await_service()
+
+    expect_recovery(machine, new_key())
+    for key, response in responses.items():
+        expect_one_run(machine, key, response)
+    active = machine.run("systemctl list-units --state active --plain --no-legend 'envoy-idempotency*' | cut -d ' ' -f 1").split()
+    expect(active == [RUN.envoy], f"these units are active: {active}")
+    return f"{len(responses)} running payments replayed"
+
+
+def children_of_run(machine: Machine) -> dict[str, str]:
+    """The ID of each child process, by the name of its program."""
+    run = machine.unit_property(RUN.envoy, "MainPID")
+    children = machine.run(f"grep -ls '^PPid:\t{run}$' /proc/[0-9]*/status | cut -d / -f 3 || true").split()
+    return {machine.run(f"cat /proc/{child}/comm").strip(): child for child in children}
+
+
+def expect_old_password_is_refused(machine: Machine) -> None:
+    login = "PGPASSWORD=$(cat /root/old-password) psql postgres://idempotency@127.0.0.1/payments -c '' 2>&1 || true"
+    expect("authentication failed" in machine.run(login), "the old password still works")
+
+
+def await_drain(machine: Machine, unit: str | None = None) -> None:
     """Forces the race: a store that doesn't wait for Envoy has stopped when this returns."""
+    draining = unit or installed_units(machine).envoy
 
     def running_jobs() -> set[str]:
         jobs = [line.split() for line in machine.run("systemctl list-jobs --no-legend --full").splitlines()]
         return {unit for _, unit, _, state in jobs if state == "running"}
 
     until("Envoy has closed its port", lambda: send("GET", "/healthz", {}).status == NO_RESPONSE)
-    until("all other units have stopped, or wait for Envoy", lambda: running_jobs() == {ENVOY})
+    until("all other units have stopped, or wait for Envoy", lambda: running_jobs() == {draining})
 
 
 def expect_refusal(machine: Machine, key: str) -> None:

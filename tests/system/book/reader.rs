@@ -34,7 +34,7 @@ case " $* " in
   exec sed -i 's/:990[1]/:9901/; s/:900[0]/:9000/' idempotency.yaml ;;
 *' --listen'*) ;;
 ' init'*' --upstream'*) set -- "$@" --listen 127.0.0.1:10000 ;;
-' run '*) grep -qs '^ *listen:' idempotency.yaml -- "$@" || set -- "$@" --listen 127.0.0.1:10000 ;;
+' run '*) grep -qsE '^( *listen|envoy):' idempotency.yaml -- "$@" || set -- "$@" --listen 127.0.0.1:10000 ;;
 esac
 exec "$REAL_COMMAND" "$@"
 "#;
