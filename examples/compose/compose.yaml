@@ -12,6 +12,10 @@ services:
     # Whoever reaches the admin interface can stop Envoy, so publish it only on loopback.
     - "127.0.0.1:9901:9901"
     stop_grace_period: 4m
+    healthcheck:
+      test: [ CMD, healthcheck, "http://127.0.0.1:9901/ready" ]
+      interval: 2s
+      start_period: 1m
     depends_on:
       shop: { condition: service_healthy, restart: true }
       postgres: { condition: service_healthy, restart: true }

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 
 import first_try
+import own_envoy
 from checks import Failure
 from engine import IMAGE, Engine
 
@@ -15,6 +16,8 @@ CASES: list[Callable[[Engine], str]] = [
     first_try.the_first_process_is_unprivileged_and_drains_at_docker_stop,
     first_try.verify_passes_inside_the_container,
     first_try.another_user_can_run_init_in_a_mounted_folder,
+    own_envoy.the_page_shows_the_settings_of_the_example,
+    own_envoy.the_page_leads_to_a_proxy_that_pays_each_order_once,
 ]
 
 
