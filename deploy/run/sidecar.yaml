@@ -1,10 +1,9 @@
 # `idempotency run` in the pod of an application, for Kubernetes 1.30 or newer without a mesh.
 #
-# The release's image of the CLI has no Envoy, and no C library with which a downloaded one could start. So copy the CLI
-# into Envoy's image, and push the result as registry.example/team/idempotency-run:
+# In a clone of the repository, build the image for the architecture of your nodes, and push it:
 #
-#   FROM envoyproxy/envoy:v1.40.2
-#   COPY --chmod=755 idempotency-linux-x86_64 /usr/local/bin/idempotency
+#   docker build -t registry.example/team/envoy-idempotency .
+#   docker push registry.example/team/envoy-idempotency
 #
 # Set both images, the scope, the gateway's addresses and Redis, and then:
 #
@@ -24,21 +23,26 @@ data:
       trusted_proxy: [10.0.0.0/24]
       # The replicas must share their records, so a file won't do. For PostgreSQL, write `store: postgres://USER@HOST/DATABASE`
       # in place of this line, and PGPASSWORD in place of REDIS_PASSWORD below.
-      redis: redis://redis:6379
+      store: redis://redis:6379
       transparent: true
 
     defaults:
       # The gateway must set this header, and be the only way to the pods.
       scope: [{ header: x-account-id }]
       record_ttl: 24h
+      failed_ttl: 168h
       execution: detached
       execute_timeout: 2m
       # After this time the client gets 504, which tells it to retry with the same key, and the request goes on.
       respond_timeout: 30s
+      # How long a request waits while the application restarts.
+      wait_for_service: 10s
       in_flight: wait
       wait_timeout: 30s
       on_abandoned: retain
       fingerprint: { authority: host, body: { as: value } }
+      # They tell you which request has failed.
+      labels: [method, path, key]
 
     rules:
     - name: api
@@ -67,10 +71,9 @@ spec:
         image: registry.example/team/payments
       containers:
       - name: idempotency
-        image: registry.example/team/idempotency-run
+        image: registry.example/team/envoy-idempotency
         command: [/usr/local/bin/idempotency, run, --config, /etc/idempotency/idempotency.yaml]
         env:
-        - { name: ENVOY_PATH, value: /usr/local/bin/envoy }
         - name: REDIS_PASSWORD
           valueFrom:
             secretKeyRef: { name: payments-redis, key: password }
@@ -93,8 +96,8 @@ spec:
             sleep: { seconds: 5 }
         securityContext:
           runAsNonRoot: true
-          runAsUser: 65532
-          runAsGroup: 65532
+          runAsUser: 101
+          runAsGroup: 101
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
           capabilities: { drop: [ALL] }

@@ -8,10 +8,12 @@ use std::process::Command;
 
 use serde_json::Value;
 use testkit::cli::Running;
+use testkit::files::read;
+use testkit::merge::parse_yaml;
 use testkit::process::run;
 use testkit::{FakeService, Port, Protocol, Redis, Request, documents_of, send_once, unique_key};
 
-use crate::command::{command, replaced, shipped};
+use crate::command::{command, replaced};
 use crate::drain::{ENVOY_END, Held, begin_stop};
 
 const REDIS_PASSWORD: &str = "sesame";
@@ -105,6 +107,26 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     assert_eq!(sidecar.exit_code().await, Some(0));
 }
 
+#[test]
+fn the_files_for_containers_have_the_defaults_that_init_writes() {
+    let folder = tempfile::tempdir().unwrap();
+    let init = "init --upstream http://127.0.0.1:8080 --scope header:x-account-id";
+    run(&mut command(
+        folder.path(),
+        &init.split(' ').collect::<Vec<_>>(),
+    ));
+    let written = std::fs::read_to_string(folder.path().join("idempotency.yaml")).unwrap();
+
+    let map = documents_of("deploy/run/sidecar.yaml").remove(0);
+    let sidecar = map["data"]["idempotency.yaml"].as_str().unwrap();
+    for shipped in [sidecar, &read("examples/try/idempotency.yaml")] {
+        assert_eq!(
+            parse_yaml(shipped)["defaults"],
+            parse_yaml(&written)["defaults"]
+        );
+    }
+}
+
 fn assert_mounts_the_config_map(pod: &Value, mount: &Value, map: &Value) {
     assert_eq!(
         named(&pod["volumes"], &mount["name"])["configMap"]["name"],
@@ -114,7 +136,8 @@ fn assert_mounts_the_config_map(pod: &Value, mount: &Value, map: &Value) {
 
 fn assert_the_image_has_the_projects_envoy() {
     let version = include_str!("../../../.envoy-version").trim();
-    assert!(shipped("sidecar.yaml").contains(&format!("FROM envoyproxy/envoy:v{version}\n")));
+    let base_image = format!("ARG ENVOY_IMAGE=envoyproxy/envoy:v{version}\n");
+    assert!(read("Dockerfile").contains(&base_image));
 }
 
 /// Returns the container's command, with `folder` in place of the mounted `ConfigMap`.
@@ -131,9 +154,9 @@ fn container_command(container: &Value, folder: &Path) -> Command {
         )
     }));
 
-    // The second variable is `REDIS_PASSWORD`, which a Secret would fill.
+    // The only variable is `REDIS_PASSWORD`, which a Secret would fill.
     start.env(
-        container["env"][1]["name"].as_str().unwrap(),
+        container["env"][0]["name"].as_str().unwrap(),
         REDIS_PASSWORD,
     );
     start
