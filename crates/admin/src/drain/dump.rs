@@ -68,9 +68,11 @@ impl Dump {
         format!("{cause}\n  -> add `prefix: {path}` to allow_paths")
     }
 
-    /// The runtime keys of the routes that pause payments.
+    /// The runtime keys of the routes that pause payments. There are none without an admin layer,
+    /// because Envoy would log an error at the attempt to set them.
     pub fn pause_keys(&self) -> Vec<String> {
         let mut keys = BTreeSet::new();
+        let mut has_admin_layer = false;
         let document = self.document.to_json();
         let mut pending = vec![&document];
 
@@ -79,13 +81,14 @@ impl Dump {
                 Value::Array(items) => pending.extend(items),
                 Value::Object(fields) => {
                     keys.extend(fields.get("runtime_key").and_then(Value::as_str));
+                    has_admin_layer |= fields.contains_key("admin_layer");
                     pending.extend(fields.values());
                 }
                 Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
             }
         }
 
-        keys.retain(|key| key.starts_with(PauseRoute::KEY_PREFIX));
+        keys.retain(|key| has_admin_layer && key.starts_with(PauseRoute::KEY_PREFIX));
         keys.into_iter().map(str::to_owned).collect()
     }
 

@@ -55,7 +55,8 @@ async fn assert_restarts_harm_no_payment(shop: &Shop, restarts: usize) {
                 shop.service.requests().len() >= goal
             })
             .await;
-            stop(run).await;
+            let log = stop(run).await;
+            assert!(!log.contains("No admin layer"), "{log}");
             run = shop.start(&[]).await;
         }
 
