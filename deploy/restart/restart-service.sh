@@ -387,7 +387,7 @@ pause() {
     outcomes_before[$(admin_index "$admin")]=$(ask "$admin" "$OUTCOMES" 2>/dev/null)
 
     if ! set_keys "$admin" "${pause_keys[$(admin_index "$admin")]}" 100; then
-        say "$admin has not accepted the pause. After a 503, add this last entry to layered_runtime.layers: { name: admin, admin_layer: {} }. After a 403, add /runtime_modify to allow_paths"
+        say "$admin has not accepted the pause. After a 503, set envoy.admin_layer: true for protect, or add this last entry to layered_runtime.layers: { name: admin, admin_layer: {} }. After a 403, add /runtime_modify to allow_paths"
         return 1
     fi
     paused_at=$SECONDS

@@ -25,7 +25,8 @@ pub fn find(missing: &str, output: &Output) -> Result<PathBuf, Failure> {
     let user = rustix::process::geteuid().as_raw();
     if entry.uid() != user || path.metadata().is_ok_and(|target| target.uid() != user) {
         return Err(Failure::usage(format!(
-            "{missing} is missing, and the {NAME} in this folder belongs to another user: name it if you trust it"
+            "{missing} is missing, and the {NAME} in this folder belongs to another user: name it if you trust it. \
+             In a container, you can also set `user` to the folder's owner"
         )));
     }
 

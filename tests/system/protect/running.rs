@@ -237,7 +237,7 @@ async fn an_envoy_without_the_filter_is_a_first_deployment() {
     let folder = folder_with_admin("store: embedded", &admin);
     folder.run("protect").expect(0, "this is a first run");
 
-    let ended = folder.run("protect").expect(0, "");
+    let ended = folder.run("protect").expect(0, "runs without the filter");
 
     assert!(!ended.err.contains("[changed-"), "{ended:?}");
     assert!(!ended.err.contains(ONLY_THE_OUTPUT), "{ended:?}");

@@ -381,6 +381,10 @@ fn write(args: &Args, yaml: &str) -> Result<(), Failure> {
                 Failure::refused(format!(
                     "{name} already exists. Pass --force to replace it, or specify another file"
                 ))
+            } else if error.kind() == ErrorKind::PermissionDenied {
+                Failure::usage(format!(
+                    "{name}: {error}\n  -> run this command as the folder's owner. In a container, set `user` to that owner"
+                ))
             } else {
                 Failure::usage(format!("{name}: {error}"))
             }

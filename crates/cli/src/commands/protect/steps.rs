@@ -21,12 +21,7 @@ impl Steps<'_> {
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
 
-        if let Some(envoy) = self.deployed.outdated_envoy() {
-            lines.push(format!(
-                "the Envoy at {} doesn't have this configuration yet",
-                envoy.address
-            ));
-        }
+        lines.extend(self.describe_running_envoy());
         lines.extend(self.share_token());
 
         // Before the first `run`, the user may have run `protect` several times.
@@ -46,6 +41,20 @@ impl Steps<'_> {
         ];
         lines.extend(by_hand.iter().flatten().map(|step| format!("  {step}")));
         lines
+    }
+
+    fn describe_running_envoy(&self) -> Option<String> {
+        let envoy = self.deployed.outdated_envoy()?;
+        let address = &envoy.address;
+
+        Some(if envoy.has_filter() {
+            format!("the Envoy at {address} doesn't have this configuration yet")
+        } else {
+            format!(
+                "the Envoy at {address} runs without the filter, so a retry runs again. In a container, remove any \
+                 `command` that starts Envoy with your own file"
+            )
+        })
     }
 
     fn may_be_running(&self) -> bool {

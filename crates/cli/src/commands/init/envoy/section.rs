@@ -63,8 +63,8 @@ pub fn admin(survey: &Survey) -> Vec<RunSetting> {
 pub fn pause_warning(survey: &Survey) -> Option<&'static str> {
     (survey.admin == Admin::Exposed && !survey.has_admin_layer).then_some(
         "you can't pause payments for a deploy, because other machines may reach your Envoy's admin interface, and \
-         could then change its settings\n  -> put that interface on 127.0.0.1 or behind a firewall, and add \
-         `admin_layer: true` to the section `envoy`",
+         could then change its settings\n  -> put that interface on 127.0.0.1 or behind a firewall. In a container, \
+         publish its port only on 127.0.0.1. Then add `admin_layer: true` to the section `envoy`",
     )
 }
 
