@@ -60,7 +60,7 @@ def the_console_lists_a_blocked_payment(engine: Engine) -> str:
         urls = re.findall(r"the console is at (http://127\.0\.0\.1:\S+)", logs)
         expect(urls, f"the log doesn't name the console: {logs}")
         sign_in_and_get = f"curl -fsSL --cookie '' '{urls[-1]}'"
-        until("the console shows the payment's key", lambda: "order-1" in trial.project.shell(sign_in_and_get), 30)
+        until("the console shows the payment's key", lambda: "order-42" in trial.project.shell(sign_in_and_get), 30)
 
         published = {line.split()[-1] for line in engine.docker("port", trial.project.container("envoy")).splitlines()}
         expect({address.rpartition(":")[0] for address in published} == {"127.0.0.1"}, f"not only on loopback: {published}")
