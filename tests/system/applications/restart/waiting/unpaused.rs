@@ -54,11 +54,13 @@ async fn an_order_does_not_wait_for_a_dead_canary() {
     })
     .await;
 
+    // An order that was withdrawn before the first success counts as a failed wait.
+    let failed_waits = front.metric("service_wait_failures").await;
     let mut refusals = 0;
     eventually("five orders have drawn the canary", async || {
         let key = unique_key();
         while client.send(&payment(&key)).await.unwrap().status == 503 {
-            assert_eq!(front.metric("service_wait_failures").await, 0);
+            assert_eq!(front.metric("service_wait_failures").await, failed_waits);
             refusals += 1;
         }
         assert_eq!(shop.runs_of(&key), 1);
