@@ -127,7 +127,9 @@ codes! {
         meaning: "With `--against` or `protect`: a new setting weakens the protection of retries. \
             With `on_abandoned: takeover`, `when_full: evict_completed`, `on_store_error: allow`, \
             `on_failure: release` or `on_unknown: release`, retries of earlier requests can run \
-            again. You also get this finding if a rule with `key.format: uuid7` accepts older keys \
+            again. The same is true if a status begins to release the key, as when your own \
+            `release_statuses` get lost. You also get this finding if a rule with \
+            `key.format: uuid7` accepts older keys \
             than before, because its TTL is longer, or because it no longer has that format or its \
             `key.not_before`. Finally, you get it if a detached rule becomes inline, so that Envoy \
             cancels a request whose client disconnects.",

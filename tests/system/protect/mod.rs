@@ -8,6 +8,7 @@ mod comparison;
 mod environments;
 mod files;
 mod growth;
+mod lost_edits;
 mod operators;
 mod own_envoy;
 mod pause;

@@ -8,6 +8,7 @@ mod key;
 mod key_age;
 mod listener;
 mod protect;
+mod release;
 mod route_choices;
 mod route_moves;
 mod rule;

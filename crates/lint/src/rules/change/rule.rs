@@ -9,7 +9,8 @@ use idempotency::config::{
 };
 
 use super::{
-    Change, Kind, advice_to_keep, describe_life, downtime_advice, key, key_age, store_key_message,
+    Change, Kind, advice_to_keep, describe_life, downtime_advice, key, key_age, release,
+    store_key_message,
 };
 
 const UUID_LENGTH: usize = 36;
@@ -42,7 +43,7 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     changes.extend(grpc_change(old, new));
     changes.extend(mcp_change(old, new));
     changes.extend(key_age::compare(old, new));
-    changes.extend(release_changes(old, new));
+    changes.extend(release::compare(old, new));
 
     if old.execute_timeout().is_some() && new.execute_timeout().is_none() {
         changes.push(Change::possible(
@@ -84,44 +85,6 @@ pub(super) fn price_of_inline(rule: &Rule) -> &'static str {
     } else {
         "Envoy cancels a request whose client disconnects, and its retry gets 424"
     }
-}
-
-/// Finds the outcomes after which `new` releases a key that `old` has retained.
-fn release_changes(old: &Rule, new: &Rule) -> Vec<Change> {
-    let settings = [
-        ("on_failure", old.on_failure, new.on_failure, "a failure"),
-        (
-            "on_unknown",
-            old.on_unknown,
-            new.on_unknown,
-            "an unknown outcome",
-        ),
-    ];
-
-    let mut changes = Vec::new();
-    for (setting, before, after, outcome) in settings {
-        if (before, after) != (OnFailure::Retain, OnFailure::Release) {
-            continue;
-        }
-
-        changes.push(Change::possible(
-            Kind::Policy,
-            setting,
-            format!(
-                "rule {}: with the new {setting}: release, a retry after {outcome} runs again \
-                 instead of getting 424",
-                old.name
-            ),
-            format!(
-                "keep {setting}: retain in rule {}. Releasing a key deletes its record, including \
-                 the fingerprint, so a request with that key runs even if it has another body \
-                 (docs/guides/partially-applied-handlers.md#simpler-handlers)",
-                new.name
-            ),
-        ));
-    }
-
-    changes
 }
 
 /// Finds the changes that give the same request another store key, or none.

@@ -154,7 +154,7 @@ fn request_cases() -> Vec<Case> {
     let harmless = json!([[{}, {
         "missing_key": "pass", "grpc": "pass", "upgrade": "pass", "body_timeout": "1s", "body_deadline": "2s",
         "max_response_body_bytes": 1, "lock_ttl": "1s", "record_ttl": "1m", "failed_ttl": "1m", "replay_statuses": ["2xx"],
-        "release_statuses": [500], "on_abandoned": "retain",
+        "release_statuses": [429], "on_abandoned": "retain",
         "in_flight": "wait", "wait_timeout": "1s", "trust_route_retries": true, "commit": "after_response",
         "execution": "detached_direct", "execute_timeout": "5s", "replay_header": "X-Again",
         "respond_timeout": "1s", "wait_for_service": "500ms", "labels": labels(json!([{ "body": "/id" }, { "header": "x-b" }, { "query": "q" }, { "form": "f" }])),
@@ -301,7 +301,7 @@ fn call_and_stream_cases() -> Vec<Case> {
         [calls, {}, "error changed-limit"],
         [calls, protect(json!({ "grpc_end_timeout": "100ms" })), "warning changed-limit"],
         [calls, protect(json!({ "grpc_end_timeout": "2s" })), ""],
-        [calls, protect(json!({ "grpc_replay_statuses": ["OK"], "grpc_release_statuses": ["ABORTED"] })), ""],
+        [calls, protect(json!({ "grpc_replay_statuses": ["OK"], "grpc_release_statuses": ["ABORTED"] })), "warning changed-policy"],
         [from(field.clone()), from(json!({ "protobuf": 2 })), "error changed-key"],
         [calls, from(json!({ "all": [field, { "header": "x-b" }] })), "error changed-key"],
         [calls, protect(json!({ "labels": labels(json!([field, { "property": ["filter_state", "order"] }])) })), ""],
@@ -358,7 +358,35 @@ fn release_cases() -> Vec<Case> {
         }
     }
 
+    cases.extend(status_cases());
     cases
+}
+
+/// The changes of the lists of statuses.
+fn status_cases() -> Vec<Case> {
+    const POLICY: &str = "warning changed-policy";
+    let strict = json!({ "release_statuses": [401, 429] });
+    let releasing_409 = json!({ "release_statuses": [401, 409, 429] });
+    let keeping_307 = json!({ "replay_statuses": ["2xx", 307] });
+    let strict_grpc = json!({ "grpc": "protect", "grpc_release_statuses": ["UNAUTHENTICATED"] });
+    let lax = json!({ "on_failure": "release" });
+    let lax_with_4xx = json!({ "on_failure": "release", "replay_statuses": ["2xx", "3xx"] });
+
+    let table = [
+        (&strict, &json!({}), POLICY),
+        (&json!({}), &strict, ""),
+        (&strict, &releasing_409, POLICY),
+        (&keeping_307, &json!({}), POLICY),
+        (&strict_grpc, &json!({ "grpc": "protect" }), POLICY),
+        (&lax, &lax_with_4xx, POLICY),
+        (&lax_with_4xx, &lax, ""),
+    ];
+    let case = |(old, new, expected): (_, _, &str)| Case {
+        old: with_rule(old),
+        new: with_rule(new),
+        expected: expected.to_owned(),
+    };
+    table.into_iter().map(case).collect()
 }
 
 fn assert_findings(cases: &[Case]) {

@@ -1,0 +1,114 @@
+//! Finds the outcomes after which a new rule releases a key that the old rule has kept.
+
+use idempotency::config::{OnFailure, Rule, StatusMeaning};
+
+use super::{Change, Kind};
+
+/// They release the key unless `replay_statuses` names them singly.
+const RESENDING_REDIRECTS: [u16; 2] = [307, 308];
+/// A whole class can begin to release, and nobody reads a hundred numbers.
+const MAX_NAMED_STATUSES: usize = 12;
+
+pub fn compare(old: &Rule, new: &Rule) -> Vec<Change> {
+    let mut changes = policy_changes(old, new);
+
+    let statuses = (200..=599).filter(|&status| {
+        begins_to_release((old, meaning(old, status)), (new, meaning(new, status)))
+    });
+    changes.extend(status_change(old, new, "release_statuses", statuses));
+
+    if let Some((before, after)) = old.grpc_calls.as_ref().zip(new.grpc_calls.as_ref()) {
+        let codes = (0..=16u16).filter(|&code| {
+            let code = u32::from(code);
+            begins_to_release((old, before.meaning(code)), (new, after.meaning(code)))
+        });
+        changes.extend(status_change(old, new, "grpc_release_statuses", codes));
+    }
+    changes
+}
+
+fn meaning(rule: &Rule, status: u16) -> StatusMeaning {
+    if RESENDING_REDIRECTS.contains(&status) && !rule.statuses.replay.contains(&status) {
+        return StatusMeaning::Release;
+    }
+    rule.statuses.meaning(status)
+}
+
+/// A status that stays a failure is left to the finding about `on_failure`.
+fn begins_to_release(old: (&Rule, StatusMeaning), new: (&Rule, StatusMeaning)) -> bool {
+    let releases = |(rule, meaning): (&Rule, StatusMeaning)| match meaning {
+        StatusMeaning::Release => true,
+        StatusMeaning::Replay => false,
+        StatusMeaning::Failure => rule.on_failure == OnFailure::Release,
+    };
+
+    old.1 != new.1 && !releases(old) && releases(new)
+}
+
+fn status_change(
+    old: &Rule,
+    new: &Rule,
+    setting: &'static str,
+    statuses: impl Iterator<Item = u16>,
+) -> Option<Change> {
+    let mut names: Vec<String> = statuses.map(|status| status.to_string()).collect();
+    if names.is_empty() {
+        return None;
+    }
+    if names.len() > MAX_NAMED_STATUSES {
+        names.truncate(MAX_NAMED_STATUSES);
+        names.push("others".to_owned());
+    }
+
+    Some(Change::possible(
+        Kind::Policy,
+        setting,
+        format!(
+            "rule {}: these statuses now release the key, so a retry after them runs again: {}",
+            old.name,
+            names.join(", ")
+        ),
+        format!(
+            "if your service can send such a status after it has done the work, restore the earlier lists \
+             of statuses in rule {}",
+            new.name
+        ),
+    ))
+}
+
+fn policy_changes(old: &Rule, new: &Rule) -> Vec<Change> {
+    let settings = [
+        ("on_failure", old.on_failure, new.on_failure, "a failure"),
+        (
+            "on_unknown",
+            old.on_unknown,
+            new.on_unknown,
+            "an unknown outcome",
+        ),
+    ];
+
+    let mut changes = Vec::new();
+    for (setting, before, after, outcome) in settings {
+        if (before, after) != (OnFailure::Retain, OnFailure::Release) {
+            continue;
+        }
+
+        changes.push(Change::possible(
+            Kind::Policy,
+            setting,
+            format!(
+                "rule {}: with the new {setting}: release, a retry after {outcome} runs again \
+                 instead of getting 424",
+                old.name
+            ),
+            format!(
+                "keep {setting}: retain in rule {}. Releasing a key deletes its record, including \
+                 the fingerprint, so a request with that key runs even if it has another body \
+                 (docs/guides/partially-applied-handlers.md#simpler-handlers)",
+                new.name
+            ),
+        ));
+    }
+
+    changes
+}
