@@ -231,29 +231,39 @@ fn warn_about_optional_body_key(rule: &SharedSettings, problems: &mut Problems) 
     }
 }
 
-/// Warns if `record_ttl` is raised above a `failed_ttl` that is left at its default. A client that
-/// may retry for `record_ttl` is most likely to do so when it got no result.
+/// Warns if `failed_ttl` is below `record_ttl`. A client that may retry for `record_ttl` is most
+/// likely to do so when it got no result.
 fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
     let keeps_failures = [&rule.on_failure, &rule.on_unknown]
         .iter()
         .any(|field| field.get() == Some(&OnFailure::Retain));
-
-    if let Some((record_ttl, at)) = rule.record_ttl.given()
-        && let Some((failed_ttl, None)) = rule.failed_ttl.effective()
-        && record_ttl > failed_ttl
-        && keeps_failures
-    {
-        let parent = at.rsplit_once('.').map_or(at, |(parent, _)| parent);
-        let record_ttl = shown(*record_ttl);
-        let failed_ttl = shown(*failed_ttl);
-        problems.warn(
-            &format!("{parent}.failed_ttl"),
-            format_args!(
-                "not set, so a request that has failed is forgotten after {failed_ttl}, and its retry then runs again: set it \
-                 to the record_ttl of \"{record_ttl}\""
-            ),
-        );
+    let Some((record_ttl, record_at)) = rule.record_ttl.effective() else {
+        return;
+    };
+    let Some((failed_ttl, failed_at)) = rule.failed_ttl.effective() else {
+        return;
+    };
+    if !keeps_failures || record_ttl <= failed_ttl {
+        return;
     }
+
+    let (at, cause) = match (failed_at, record_at) {
+        (Some(at), _) => (at.to_owned(), "below record_ttl"),
+        (None, Some(at)) => {
+            let parent = at.rsplit_once('.').map_or(at, |(parent, _)| parent);
+            (format!("{parent}.failed_ttl"), "not set")
+        }
+        (None, None) => return,
+    };
+    let record_ttl = shown(*record_ttl);
+    let failed_ttl = shown(*failed_ttl);
+    problems.warn(
+        &at,
+        format_args!(
+            "{cause}, so a request that has failed is forgotten after {failed_ttl}, and its retry then runs again: set it \
+             to the record_ttl of \"{record_ttl}\""
+        ),
+    );
 }
 
 /// Warns about a scope that all callers share, or that can change between a request and its retry.

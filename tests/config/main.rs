@@ -276,7 +276,7 @@ fn every_setting_of_a_rule_arrives_where_it_belongs() {
     assert_eq!(rule.max_response_body_bytes, 2000);
     assert_eq!(rule.lock_ttl, Duration::from_secs(30));
     assert_eq!(rule.record_ttl, Duration::from_secs(3600));
-    assert_eq!(rule.failed_ttl, Duration::from_secs(60));
+    assert_eq!(rule.failed_ttl, Duration::from_secs(7200));
     assert_eq!(
         // The classes are 1xx to 5xx.
         rule.statuses.replay_classes,
