@@ -145,6 +145,22 @@ fn a_store_in_which_failures_can_be_resolved_keeps_them_for_a_week() {
 }
 
 #[test]
+fn init_says_that_run_enforces_at_once_and_how_to_begin_in_shadow_mode() {
+    let scratch = Scratch::new();
+    let path = scratch.path().join("idempotency.yaml");
+
+    run_in(
+        scratch.path(),
+        &["init", "--upstream", "http://127.0.0.1:1"],
+    )
+    .expect(0, "add the line `mode: shadow` to `defaults`");
+
+    let as_advised = read(&path).replace("\ndefaults:\n", "\ndefaults:\n  mode: shadow\n");
+    let checked = run(&["validate", &scratch.put("shadow.yaml", &as_advised)]);
+    checked.expect(0, "shadow");
+}
+
+#[test]
 fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
     let scratch = Scratch::new();
     let init = |options: &str| {
@@ -179,7 +195,7 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
 fn a_file_is_only_replaced_on_request() {
     let scratch = Scratch::new();
     let file = scratch.put("idempotency.yaml", "mine");
-    run(&["init", &file]).expect(exit::REFUSED, "--force");
+    run(&["init", &file]).expect(exit::REFUSED, "would erase your edits");
     // Not even `--force` replaces it if an option is wrong.
     run(&["init", &file, "--force", "--scope", "header:two words"])
         .expect(exit::USAGE, "two words");

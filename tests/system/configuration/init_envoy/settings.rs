@@ -137,12 +137,19 @@ fn postgresql_gets_no_limit_unless_the_user_asks_for_one() {
 
     folder
         .init(&format!("{POSTGRES} {PAYMENTS}"))
-        .expect(0, "again with --force and --rate");
+        .expect(0, "`store_limit: 10GiB` to the section `envoy`")
+        .expect(0, "also one such as /payments-webhook");
 
     assert!(!folder.text("idempotency.yaml").contains("store_limit"));
     let config = config_of(&folder.protect());
     let store = config.redis().unwrap();
     assert_eq!((store.max_records, store.max_bytes), (None, None));
+
+    let settings = folder.text("idempotency.yaml");
+    let as_advised = edit(&settings, "\nenvoy:\n", "\nenvoy:\n  store_limit: 10GiB\n");
+    folder.0.put("idempotency.yaml", &as_advised);
+    let config = config_of(&folder.protect());
+    assert!(config.redis().unwrap().max_bytes.is_some());
 }
 
 #[test]

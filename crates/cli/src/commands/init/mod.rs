@@ -34,8 +34,10 @@ const OWN_NAMESPACE: &str = "If several applications share this store, give each
                              so before the application's first request. Otherwise, one application can get the stored \
                              responses of another.";
 const NO_QUOTAS: &str = "These settings have no size limit and no quotas for PostgreSQL. Monitor its disk, because a single \
-                         caller who sends a flood of requests can fill it. To limit how much each caller can store, run \
-                         `init` again with --force and --rate.";
+                         caller who sends a flood of requests can fill it. To limit how much each caller can store, add a \
+                         line such as `store_limit: 10GiB` to the section `envoy`.";
+const ENFORCES_AT_ONCE: &str = "`run` enforces these rules at once. To watch your traffic first, add the line `mode: shadow` \
+                                to `defaults`.";
 const SHARED_RECORDS: &str = "These listeners share their records, so that a retry can arrive at any of them. If they lead to \
                               different services, such as a sandbox and production, a request can get the other service's \
                               response. To separate them, add `{ property: [destination, port] }` to the list `scope` before \
@@ -171,6 +173,15 @@ fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
     if rules.has_webhooks() && !args.has_run() {
         lines.push(recipe::NEEDS_STORE.to_owned());
     }
+    lines.extend(
+        args.rules
+            .path
+            .iter()
+            .filter_map(|path| describe_prefix(path)),
+    );
+    if args.proxy.upstream.is_some() {
+        lines.push(ENFORCES_AT_ONCE.to_owned());
+    }
     if args.has_unlimited_database() {
         lines.push(NO_QUOTAS.to_owned());
     }
@@ -182,6 +193,15 @@ fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
     }
     lines.push(format!("next: {}\n", args.next_command(name)));
     lines.join("\n")
+}
+
+/// Says what `--path` covers, if that is more than the paths below it.
+fn describe_prefix(path: &str) -> Option<String> {
+    (!path.ends_with('/')).then(|| {
+        format!(
+            "--path covers every path that begins with {path}, so also one such as {path}-webhook."
+        )
+    })
 }
 
 /// Generates the YAML of the starter configuration, which is used without `--recipe`.
@@ -379,7 +399,7 @@ fn write(args: &Args, yaml: &str) -> Result<(), Failure> {
             let name = args.file.display();
             if error.kind() == ErrorKind::AlreadyExists {
                 Failure::refused(format!(
-                    "{name} already exists. Pass --force to replace it, or specify another file"
+                    "{name} already exists, and replacing it would erase your edits. Edit that file, or specify another one"
                 ))
             } else if error.kind() == ErrorKind::PermissionDenied {
                 Failure::usage(format!(
