@@ -48,7 +48,7 @@ services:
     restart: unless-stopped
 
 secrets:
-  password: { file: envoy/password }
+  password: { file: ./envoy/password }
 
 volumes:
   ledger: {}

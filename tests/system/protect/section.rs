@@ -71,7 +71,7 @@ fn a_settings_file_is_for_either_run_or_protect_but_not_both() {
     let folder = Folder::new(&[REDIS]);
     folder
         .run("run")
-        .expect(exit::USAGE, "use `idempotency protect`");
+        .expect(exit::USAGE, "run `idempotency protect` first");
 
     // Now it has both sections.
     folder.edit(
