@@ -66,6 +66,8 @@ struct Slot {
     stored: Found,
     /// `stored` with the changes of the round so far; `None` if there are none.
     changed: Option<Found>,
+    /// Whether `changed` differs from `stored`, and doesn't only write it again.
+    is_altered: bool,
     /// The response that replaces the row's.
     response: Option<Vec<u8>>,
     /// The replies that wait for the commit, each with the index of its job.
@@ -202,11 +204,12 @@ impl Batches {
             if reply == Reply::Received(0) && change != Change::KeepPart {
                 self.uploads.remove(&job.key);
             }
+            let confirms_row = change == Change::Confirm;
             slot.apply(change);
 
             // The reply to a late job doesn't depend on the row, so it needn't wait for the commit.
             // If it waited, its missed deadline would fail the write for all jobs.
-            if slot.changed.is_some() && reply != Reply::Late {
+            if (slot.is_altered || confirms_row) && reply != Reply::Late {
                 slot.pending_replies.push((index, reply));
             } else {
                 answer(index, Ok((reply, now)));
@@ -248,6 +251,7 @@ impl Slot {
             expected: row.map(|row| row.version),
             stored,
             changed: None,
+            is_altered: false,
             response: None,
             pending_replies: Vec::new(),
         }
@@ -270,6 +274,8 @@ impl Slot {
     }
 
     fn apply(&mut self, change: Change) {
+        self.is_altered |= matches!(change, Change::Remove | Change::Put { .. });
+
         match change {
             Change::None | Change::KeepPart => {}
             // The row is written again as it is, so that the reply depends on a commit.

@@ -66,6 +66,9 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
         let (operations, expected): (Vec<_>, Vec<_>) = [
             (rival(1), "in_flight"),
             (rival(2), "completed"),
+            // A probe changes nothing, so a replay behind it needs no write.
+            (Operation::Probe(own(2).key, own(2).owner), error),
+            (rival(2), "completed"),
             (release(3, OWN), error),
             (rival(3), "in_flight"),
             (complete(&own(4), b"lost"), error),
