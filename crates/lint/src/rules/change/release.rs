@@ -1,11 +1,10 @@
 //! Finds the outcomes after which a new rule releases a key that the old rule has kept.
 
 use idempotency::config::{OnFailure, Rule, StatusMeaning};
+use idempotency::response::verdict::is_sent_elsewhere;
 
 use super::{Change, Kind};
 
-/// They release the key unless `replay_statuses` names them singly.
-const RESENDING_REDIRECTS: [u16; 2] = [307, 308];
 /// A whole class can begin to release, and nobody reads a hundred numbers.
 const MAX_NAMED_STATUSES: usize = 12;
 
@@ -28,7 +27,7 @@ pub fn compare(old: &Rule, new: &Rule) -> Vec<Change> {
 }
 
 fn meaning(rule: &Rule, status: u16) -> StatusMeaning {
-    if RESENDING_REDIRECTS.contains(&status) && !rule.statuses.replay.contains(&status) {
+    if is_sent_elsewhere(rule, status) {
         return StatusMeaning::Release;
     }
     rule.statuses.meaning(status)
