@@ -37,6 +37,7 @@ from payments import (
 STORE_SERVICE = "envoy-idempotency-store.service"
 STORE_SERVICE_ADMIN_PORT = 9001
 DATABASE = STORE_UNITS["postgres"]
+OLD_PASSWORD = "/run/old-password"
 
 
 def payments_that_run_during_a_reboot_are_replayed(machine: Machine) -> str:
@@ -112,7 +113,7 @@ def envoy_starts_while_the_database_is_down(machine: Machine) -> str:
 
 def a_new_password_refuses_no_payment_and_works_after_a_restart_of_the_database(machine: Machine) -> str:
     folder = os.path.dirname(SETTINGS)
-    machine.run("cp password /root/old-password", folder)
+    machine.run(f"cp password {OLD_PASSWORD}", folder)
 
     with steady_orders(pay) as orders:
         machine.run(block("systemd: new password", page=SQL_PAGE), folder)
@@ -134,7 +135,7 @@ def a_new_password_refuses_no_payment_and_works_after_a_restart_of_the_database(
 
 def a_new_password_blocks_no_payment_and_works_after_the_restart_of_run(machine: Machine) -> str:
     folder = os.path.dirname(SETTINGS)
-    machine.run("cp password /root/old-password", folder)
+    machine.run(f"cp password {OLD_PASSWORD}", folder)
 
     with steady_orders(pay) as orders:
         machine.run(block("systemd: new password", page=SQL_PAGE), folder)
@@ -216,7 +217,7 @@ def children_of_run(machine: Machine) -> dict[str, str]:
 
 
 def expect_old_password_is_refused(machine: Machine) -> None:
-    login = "PGPASSWORD=$(cat /root/old-password) psql postgres://idempotency@127.0.0.1/payments -c '' 2>&1 || true"
+    login = f"PGPASSWORD=$(cat {OLD_PASSWORD}) psql postgres://idempotency@127.0.0.1/payments -c '' 2>&1 || true"
     expect("authentication failed" in machine.run(login), "the old password still works")
 
 
