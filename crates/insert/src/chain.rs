@@ -8,7 +8,7 @@ use envoy_config::snippet::Entries;
 use idempotency::config::{Config, Rule, ScopePart};
 use idempotency_manifest::InputError;
 use idempotency_manifest::edit::{Part, parse_linked_items};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, MoveTo};
 use idempotency_model::meaning::is_movable_limit;
 use serde_json::{Map, Value, json};
 
@@ -53,12 +53,20 @@ pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<us
         .count();
     let position = before_router.len() - filters_behind;
 
-    let in_front = FilterPosition::planned(inputs.manifest, manager, position, config).in_front();
-    if let Some(transcoder) = in_front.iter().find(|filter| filter.is_transcoder()) {
+    let site = FilterPosition::planned(inputs.manifest, manager, position, config);
+    if let Some(transcoder) = site
+        .in_front()
+        .into_iter()
+        .find(|filter| filter.is_transcoder())
+    {
+        let message = "the idempotency filter must come before the transcoder, but after the filters that now \
+            follow the transcoder. Those filters now see the path of the gRPC method, and in front of the \
+            transcoder they would see the path that JSON clients send. To make room for the idempotency filter, \
+            move the transcoder right before the router";
+
         return Err(Diagnostic::at(
             transcoder.span().line,
-            "the idempotency filter must come before the transcoder, but after the filters that now follow the \
-             transcoder. To make that possible, move the transcoder right before the router",
+            site.advise_move(message, transcoder, MoveTo::BeforeRouter),
         ));
     }
 

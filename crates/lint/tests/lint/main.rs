@@ -31,6 +31,7 @@ mod mesh_routes;
 mod meshes;
 mod minimal_bootstrap;
 mod mistakes;
+mod moves;
 mod overlap;
 mod reader;
 mod route_patches;

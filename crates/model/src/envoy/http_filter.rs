@@ -19,6 +19,17 @@ const REROUTING: [&str; 9] = [
     ".grpc_http1_reverse_bridge.v3.FilterConfig",
 ];
 const RATE_LIMITS: [&str; 3] = ["RateLimit", "LocalRateLimit", "RateLimitQuotaFilterConfig"];
+const AUTH_FILTERS: [&str; 9] = [
+    "JwtAuthentication",
+    "ExtAuthz",
+    "ExtAuthzPerRoute",
+    "RBAC",
+    "OAuth2",
+    "BasicAuth",
+    "ApiKeyAuth",
+    "CsrfPolicy",
+    "GcpAuthnFilterConfig",
+];
 const DISCOVERY: &str = "config_discovery";
 const DISABLED: &str = "disabled";
 const UPSTREAM_FILTERS: &str = "upstream_http_filters";
@@ -86,6 +97,11 @@ impl<'m> HttpFilter<'m> {
 
     pub fn is_rate_limit(self) -> bool {
         RATE_LIMITS.contains(&self.kind())
+    }
+
+    /// Whether it is one of Envoy's filters for authentication or authorization.
+    pub fn authenticates(self) -> bool {
+        AUTH_FILTERS.contains(&self.kind())
     }
 
     /// Whether both filters have the same configuration, whatever their names are.

@@ -63,6 +63,7 @@ mod listener;
 mod matcher;
 mod members;
 mod module;
+mod moves;
 mod overload;
 pub mod path_rewrite;
 mod pinning;
@@ -99,6 +100,7 @@ pub use self::matcher::{
     ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind, StringMatcher,
 };
 pub use self::module::{ModuleLocation, ModuleSettings};
+pub use self::moves::MoveTo;
 pub use self::overload::OverloadManager;
 pub use self::redis::{DataSource, RedisProxy};
 pub use self::retry_fields::{RETRY_FIELDS, RetryFields};

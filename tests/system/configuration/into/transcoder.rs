@@ -9,10 +9,14 @@ use serde_json::json;
 use testkit::grpc::{field, frame};
 use testkit::manifests::edit;
 use testkit::{
-    Barrier, Behaviour, FakeService, PATIENCE, Protocol, Reply, Request, begin, unique_key,
+    Barrier, Behaviour, FakeService, PATIENCE, Protocol, Reply, Request, begin, exit, new_payment,
+    unique_key,
 };
 
-use super::protected::{DETACHED_RULE, Protected, detached_requests, retry, shop, wait_until_idle};
+use super::insert;
+use super::protected::{
+    DETACHED_RULE, Protected, detached_requests, retry, send, shop, wait_until_idle,
+};
 
 const METHOD_PATH: &str = "/shop.Payments/Create";
 
@@ -101,4 +105,48 @@ async fn a_payment_keeps_its_route_with_match_incoming_request_route() {
     let source = edit(&source, "prefix: /shop.Payments/", "prefix: /payments");
 
     assert_call_outlives_client(&source).await;
+}
+
+const TRANSCODER: &str = "          - name: envoy.filters.http.grpc_json_transcoder\n";
+const ROUTER: &str = "          - name: envoy.filters.http.router\n";
+/// Asks for a token only on the path that the transcoder writes.
+const LOGIN: &str = r#"          - name: login
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication
+              providers:
+                shop: { local_jwks: { inline_string: '{"keys":[{"kty":"oct","alg":"HS256","k":"c2VjcmV0"}]}' } }
+              rules:
+              - { match: { prefix: /shop.Payments/ }, requires: { provider_name: shop } }
+"#;
+
+/// Returns the status of a payment without a token, and how often it ran.
+async fn pay_without_token(source: &str) -> (u16, usize) {
+    let service = FakeService::start().await;
+    service.respond(METHOD_PATH, Reply::grpc_ok(field(1, "paid")));
+    let envoy = Protected::new(DETACHED_RULE, source, &[])
+        .start(&service)
+        .await;
+
+    let (key, payment) = new_payment("/payments");
+    let response = send(&envoy, &payment.json(&json!({"amount": "7"}))).await;
+    (response.status, service.executions_of(&key))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_advice_to_move_the_transcoder_keeps_the_authentication_that_it_overtakes() {
+    let source = shop("transcoding.yaml");
+    let source = edit(&source, "DESCRIPTOR", &STANDARD.encode(descriptor()));
+
+    let original = edit(&source, ROUTER, &format!("{LOGIN}{ROUTER}"));
+    insert(DETACHED_RULE, &original, &[])
+        .expect(exit::REFUSED, "move the transcoder right before the router")
+        .expect(exit::REFUSED, "can see other paths or headers")
+        .expect(exit::REFUSED, "login authenticates");
+
+    let only_moved = edit(&source, TRANSCODER, &format!("{LOGIN}{TRANSCODER}"));
+    assert_eq!(pay_without_token(&only_moved).await, (200, 1));
+
+    let both_paths = "rules:\n              - { match: { prefix: /payments }, requires: { provider_name: shop } }";
+    let as_advised = edit(&only_moved, "rules:", both_paths);
+    assert_eq!(pay_without_token(&as_advised).await, (401, 0));
 }

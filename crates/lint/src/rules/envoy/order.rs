@@ -4,26 +4,12 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
 use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, ModuleSettings};
+use idempotency_model::envoy::{FilterPosition, HttpFilter, ModuleSettings, MoveTo};
 use idempotency_model::meaning::Hop;
 use idempotency_model::paths::overlap::Overlap;
 
 use crate::codes::Code;
 use crate::report::Report;
-
-/// Authentication and authorization filters. They must come first, so that a revoked caller gets no
-/// replay.
-const AUTH_FILTERS: [&str; 9] = [
-    "JwtAuthentication",
-    "ExtAuthz",
-    "ExtAuthzPerRoute",
-    "RBAC",
-    "OAuth2",
-    "BasicAuth",
-    "ApiKeyAuth",
-    "CsrfPolicy",
-    "GcpAuthnFilterConfig",
-];
 
 /// Reports the filters that are on the wrong side of the idempotency filter in its chain.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
@@ -49,7 +35,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         );
     }
 
-    check_later_filters(manager, &site.behind(), report);
+    for later in site.behind() {
+        check_later_filter(site, later, report);
+    }
 
     for entry in before.iter().filter(|entry| entry.is_rate_limit()) {
         let kind = entry.kind();
@@ -60,7 +48,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
                 "{kind} is in front of the filter, so the rate limit also counts retries that get \
                  a stored response and never reach your service"
             ),
-            rate_limit_advice(manifest, manager, *entry, config),
+            rate_limit_advice(site, *entry),
         );
     }
 
@@ -68,93 +56,72 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 /// Says how a rate limit gets behind the filter, in a way that keeps detached requests detached.
-fn rate_limit_advice(
-    manifest: &Manifest,
-    manager: ConnectionManager<'_>,
-    limit: HttpFilter<'_>,
-    config: &Config,
-) -> String {
+fn rate_limit_advice(site: FilterPosition<'_>, limit: HttpFilter<'_>) -> String {
     const ACCEPT: &str = "accept this with the comment `# validate --allow filter-order`";
 
-    if config.longest_execute_timeout().is_none() {
-        return format!(
-            "move it right before the router. A limit per caller may stay in front of the filter. \
-             In that case, {ACCEPT}"
-        );
-    }
-
-    if !Hop::can_take_limit(manifest, manager, limit, config) {
+    let remedy = if site.config.longest_execute_timeout().is_none() {
+        "move it right before the router".to_owned()
+    } else if Hop::can_take_limit(site.manifest, site.manager, limit, site.config) {
+        format!(
+            "place it right before the router, and give --into the flag --vouch-for '{}' (for \
+             `protect`, add that name to envoy.vouch_for). The idempotency filter is then inserted in \
+             front of the rate limit. Requests that the filter sends to your service itself (detached \
+             requests) pass a copy of the rate limit, so a local rate limit can let twice as many \
+             requests through (docs/reference/envoy.md#limit-new-keys)",
+            limit.name().unwrap_or(limit.kind())
+        )
+    } else {
         return format!(
             "behind the filter, this rate limit couldn't count detached requests (those that the \
              filter sends to your service itself). So leave it where it is, allow for retries when \
              you choose the limit, and {ACCEPT}"
         );
-    }
+    };
 
     format!(
-        "place it right before the router, and give --into the flag --vouch-for '{}' (for \
-         `protect`, add that name to envoy.vouch_for). The idempotency filter is then inserted in \
-         front of the rate limit. Requests that the filter sends to your service itself (detached \
-         requests) pass a copy of the rate limit, so a local rate limit can let twice as many \
-         requests through (docs/reference/envoy.md#limit-new-keys). A limit per caller may stay in \
-         front of the filter. In that case, {ACCEPT}",
-        limit.name().unwrap_or(limit.kind())
+        "{}. A limit per caller may stay in front of the filter. In that case, {ACCEPT}",
+        site.advise_move(&remedy, limit, MoveTo::BeforeRouter)
     )
 }
 
-/// Reports the filters behind the idempotency filter that replays must pass too.
-fn check_later_filters(
-    manager: ConnectionManager<'_>,
-    after: &[HttpFilter<'_>],
-    report: &mut Report,
-) {
-    for (kind, span) in with_kinds(after, &AUTH_FILTERS) {
+/// Reports a filter behind the idempotency filter that replays must pass too.
+fn check_later_filter(site: FilterPosition<'_>, later: HttpFilter<'_>, report: &mut Report) {
+    let kind = later.kind();
+    let at = (site.manager.path(), later.span());
+    let advise = |advice| site.advise_move(advice, later, MoveTo::OtherSide);
+
+    if later.authenticates() {
         report.error(
             Code::FilterOrder,
-            (manager.path(), span),
+            at,
             format!(
                 "{kind} is behind the filter, so a client whose access was revoked still gets \
                  replays of stored responses"
             ),
-            "put authentication and authorization before the idempotency filter",
+            advise("put authentication and authorization before the idempotency filter"),
         );
-    }
-
-    for (kind, span) in with_kinds(after, &["Compressor"]) {
+    } else if kind == "Compressor" {
         report.warn(
             Code::FilterOrder,
-            (manager.path(), span),
+            at,
             format!(
                 "{kind} is behind the filter, so the stored response is already compressed. Every \
                  retry gets the encoding of the first request, even if its client doesn't accept \
                  that encoding"
             ),
-            "put the compressor before the idempotency filter",
+            advise("put the compressor before the idempotency filter"),
         );
-    }
-
-    for (kind, span) in with_kinds(after, &["Cors", "CorsPolicy"]) {
+    } else if ["Cors", "CorsPolicy"].contains(&kind) {
         report.warn(
             Code::FilterOrder,
-            (manager.path(), span),
+            at,
             format!(
                 "{kind} is behind the filter, so the filter's error responses and replays have no \
                  CORS headers, and a browser can't read them"
             ),
-            "put CORS before the idempotency filter",
+            advise("put CORS before the idempotency filter"),
         );
     }
-}
-
-/// The kind and the line of each entry that has one of the kinds.
-fn with_kinds<'m>(
-    entries: &[HttpFilter<'m>],
-    kinds: &[&str],
-) -> impl Iterator<Item = (&'m str, Span)> {
-    entries
-        .iter()
-        .map(|entry| (entry.kind(), entry.span()))
-        .filter(|(kind, _)| kinds.contains(kind))
 }
 
 /// Reports a mesh resource that inserts the filter in front of authentication.

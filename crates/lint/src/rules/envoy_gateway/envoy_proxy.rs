@@ -156,7 +156,8 @@ fn check_order(
 
         let advice = format!(
             "in filterOrder of the Gateway's EnvoyProxy, put envoy.filters.http.{module} after envoy.filters.http.rbac, and before no \
-             filter that authenticates"
+             filter that authenticates. That moves all such filters of the Gateway, so {gate} no longer sees a path or \
+             a header that one of them sets. Test that a request without credentials is still refused"
         );
         let message = format!(
             "{gate} is behind the filter: a client whose access was revoked still gets replays"

@@ -7,8 +7,8 @@
 use idempotency::config::{Config, Mode};
 use idempotency_manifest::{Filter, Host, Manifest, NodeAtPath, Span};
 use idempotency_model::envoy::{
-    Cluster, ConnectionManager, Destination, Field, FilterPosition, HttpFilter, Route, RouteAction,
-    RouteTable,
+    Cluster, ConnectionManager, Destination, Field, FilterPosition, HttpFilter, MoveTo, Route,
+    RouteAction, RouteTable,
 };
 use idempotency_model::gateway::HttpRoute;
 use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
@@ -124,11 +124,12 @@ impl Check<'_> {
             }
 
             let kind = later.kind();
+            let advice = "put it before the idempotency filter, or use \"execution\": \"detached\" with it in the execution listener";
             self.report.error(
                 Code::DirectFilters,
                 (manager.path(), later.span()),
                 format!("{kind} is behind the filter: a direct execution reaches the service without passing it"),
-                "put it before the idempotency filter, or use \"execution\": \"detached\" with it in the execution listener",
+                site.advise_move(advice, *later, MoveTo::OtherSide),
             );
         }
 

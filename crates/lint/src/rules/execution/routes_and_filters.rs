@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::camel_case;
 use idempotency_manifest::{Node, NodeAtPath, Span};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, Levels, RouteTable};
+use idempotency_model::envoy::{
+    ConnectionManager, FilterPosition, HttpFilter, Levels, MoveTo, RouteTable,
+};
 use idempotency_model::paths::overlap::Overlap;
 use idempotency_model::paths::trie::Hosts;
 use serde_json::{Map, Value, json};
@@ -122,6 +124,8 @@ fn first_unmatched(routes: &RoutesByHost, counterparts: &RoutesByHost) -> Option
 /// Reports each filter behind the idempotency filter that the execution listener doesn't have with
 /// the same settings.
 fn check_filters(pair: &ListenerPair<'_>, main: ConnectionManager<'_>, report: &mut Report) {
+    const ADVICE: &str =
+        "put it in front of the idempotency filter, or into the execution listener too";
     let execution_filters = pair.execution.http_filters();
 
     for later in pair.later_filters() {
@@ -140,7 +144,10 @@ fn check_filters(pair: &ListenerPair<'_>, main: ConnectionManager<'_>, report: &
                     "{} is behind the filter, and not in the execution listener with these settings: a detached request skips it",
                     later.kind()
                 ),
-                "put it in front of the idempotency filter, or into the execution listener too",
+                match pair.main {
+                    Some(main) => main.advise_move(ADVICE, later, MoveTo::OtherSide),
+                    None => ADVICE.to_owned(),
+                },
             );
         }
     }

@@ -13,7 +13,7 @@ mod transcoder;
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::FilterPosition;
+use idempotency_model::envoy::{FilterPosition, MoveTo};
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -55,7 +55,11 @@ fn check_grpc_web(site: FilterPosition<'_>, report: &mut Report) {
                 Code::GrpcWeb,
                 (site.manager.path(), entry.span()),
                 "grpc_web is behind the filter, which refuses the covered calls of browsers",
-                "put grpc_web before the idempotency filter",
+                site.advise_move(
+                    "put grpc_web before the idempotency filter",
+                    entry,
+                    MoveTo::OtherSide,
+                ),
             );
         }
     }

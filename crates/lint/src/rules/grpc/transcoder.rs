@@ -6,7 +6,7 @@
 use idempotency::config::Rule;
 use idempotency_manifest::{Manifest, Node};
 use idempotency_model::envoy::{
-    ConnectionManager, FilterPosition, HttpFilter, RouteTable, find_all,
+    ConnectionManager, FilterPosition, HttpFilter, MoveTo, RouteTable, find_all,
 };
 
 use crate::codes::Code;
@@ -42,7 +42,8 @@ pub fn check(site: FilterPosition<'_>, report: &mut Report) {
             if config.protects_grpc() || is_narrow {
                 let message = "the transcoder is in front of the filter, which sees gRPC calls to /PACKAGE.SERVICE/METHOD: a rule \
                                for the API's own paths protects nothing";
-                report.warn(Code::GrpcTranscoder, at, message, MOVE_BEHIND);
+                let advice = site.advise_move(MOVE_BEHIND, entry, MoveTo::OtherSide);
+                report.warn(Code::GrpcTranscoder, at, message, advice);
             }
             continue;
         }

@@ -144,7 +144,8 @@ impl Between {
     /// Reports this filter, unless it is harmless.
     pub fn report(&self, report: &mut Report) {
         const CODE: Code = Code::ReaderBetween;
-        const ADVICE: &str = "put it in front of the reader";
+        const ADVICE: &str = "put it in front of the reader. Move the other filters between the reader and the \
+            filter with it, and keep their order, so that each still sees the same paths and headers";
         const OTHER_BODY: &str = "the filter would judge another body than the service gets";
         const TOO_LATE: &str = "the body passes the reader before the filter can ask for it, and the request is refused";
 
