@@ -20,9 +20,11 @@ const SIZE: &Units = &[
     (&["kb"], 1000),
     (&["mb"], 1_000_000),
     (&["gb"], 1_000_000_000),
+    (&["tb"], 1_000_000_000_000),
     (&["kib", "ki"], 1 << 10),
     (&["mib", "mi"], 1 << 20),
     (&["gib", "gi"], 1 << 30),
+    (&["tib", "ti"], 1 << 40),
 ];
 
 /// Why a text is not a quantity.
@@ -36,7 +38,7 @@ pub(crate) enum Unreadable {
     Inexact,
     /// `M` in a duration.
     MinutesOrMonths,
-    /// `K`, `M` or `G` in a size.
+    /// `K`, `M`, `G` or `T` in a size.
     DecimalOrBinary,
 }
 
@@ -100,7 +102,7 @@ pub(crate) fn size(text: &str) -> Result<u64, Unreadable> {
     if !rest.is_empty() {
         return Err(Unreadable::Malformed);
     }
-    if matches!(unit, "k" | "K" | "m" | "M" | "g" | "G") {
+    if matches!(unit, "k" | "K" | "m" | "M" | "g" | "G" | "t" | "T") {
         return Err(Unreadable::DecimalOrBinary);
     }
 
@@ -214,16 +216,17 @@ fn scaled(number: &str, unit: u64) -> Result<u64, Unreadable> {
         return Err(Unreadable::Malformed);
     };
 
-    // Nine digits times the largest unit fit into 60 bits.
-    let numerator = numerator * unit;
-    let denominator = 10_u64.pow(digits);
+    // Nine digits times the largest unit need 70 bits.
+    let numerator = u128::from(numerator) * u128::from(unit);
+    let denominator = 10_u128.pow(digits);
     if !numerator.is_multiple_of(denominator) {
         return Err(Unreadable::Inexact);
     }
+    let fraction = u64::try_from(numerator / denominator).map_err(|_| Unreadable::Malformed)?;
 
     whole
         .checked_mul(unit)
-        .and_then(|whole| whole.checked_add(numerator / denominator))
+        .and_then(|whole| whole.checked_add(fraction))
         .ok_or(Unreadable::Malformed)
 }
 
@@ -294,6 +297,9 @@ mod tests {
             ("256 kib", Ok(262_144)),
             ("1.5GiB", Ok(1_610_612_736)),
             ("0.999999999GB", Ok(999_999_999)),
+            ("1.5TiB", Ok(3 << 39)),
+            ("0.999999999TB", Ok(999_999_999_000)),
+            ("1T", Err(DecimalOrBinary)),
             ("4294967296", Ok(1 << 32)),
             ("512B", Ok(512)),
             ("1M", Err(DecimalOrBinary)),

@@ -112,13 +112,6 @@ fn single_redis_url() -> Codec<Vec<String>> {
 }
 
 pub fn parse_limit(text: &str) -> Result<String, &'static str> {
-    let unit = text.trim_start_matches(|character: char| !character.is_ascii_alphabetic());
-    if unit.starts_with(['T', 't']) {
-        return Err(
-            "expected a number with the unit KB, MB, GB, KiB, MiB or GiB. There is no larger unit, so write 1024GiB for 1 TiB",
-        );
-    }
-
     if parse_size(text)? < MIN_LIMIT_BYTES {
         Err("expected at least 1MiB")
     } else {

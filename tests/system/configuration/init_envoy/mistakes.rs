@@ -36,7 +36,7 @@ fn each_wrong_option_gets_an_error_with_a_remedy() {
         (format!("{PAYMENTS} {REDIS} --store-limit 1GiB"), "not for Redis or the embedded store. Leave it out, and pass --rate"),
         (format!("{PAYMENTS} --store embedded --store-limit 1GiB"), "only for PostgreSQL"),
         (format!("{PAYMENTS} --store embedded --cluster"), "nothing was written"),
-        (format!("{PAYMENTS} {POSTGRES} --store-limit 1TiB"), "write 1024GiB for 1 TiB"),
+        (format!("{PAYMENTS} {POSTGRES} --store-limit 1T"), "a power of 1000 or of 1024"),
         (format!("{PAYMENTS} {REDIS} --rate 0.5"), "expected a whole number of at least 1"),
         (format!("{PAYMENTS} {REDIS} --rate 0"), "expected a whole number of at least 1"),
         (format!("{PAYMENTS} {POSTGRES} --store-limit 1GiB --rate 5"), "leave out one"),

@@ -237,8 +237,8 @@ fn the_options_of_the_store_become_settings() {
             "{ store_limit: 2GiB }",
         ),
         (
-            &format!("{POSTGRES} --store-limit 1024GiB"),
-            "{ store_limit: 1024GiB }",
+            &format!("{POSTGRES} --store-limit 1TiB"),
+            "{ store_limit: 1TiB }",
         ),
     ] {
         let settings = Folder::with(SHOP).settings(&format!("{options} {PAYMENTS}"));
