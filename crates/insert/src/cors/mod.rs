@@ -51,6 +51,7 @@ impl<'c> HeaderList<'c> {
                 REFUSAL_HEADER,
                 OUTCOME_HEADER,
                 "retry-after",
+                "x-should-retry",
             ]
         });
 

@@ -17,7 +17,8 @@ const RULES: &str =
 /// The origin of the web page that sends the payments.
 const PAGE: &str = "https://shop.test";
 /// The filter's response headers that a page must be able to read.
-const EXPOSED: &str = "Idempotent-Replayed,idempotent-outcome,retry-after,x-idempotency-refusal";
+const EXPOSED: &str =
+    "Idempotent-Replayed,idempotent-outcome,retry-after,x-idempotency-refusal,x-should-retry";
 /// A part of the warning that `--into` prints if it leaves CORS unchanged.
 const CORS_WARNING: &str = "a browser may be unable";
 

@@ -22,7 +22,7 @@ timing:
 # The filter adds these, and `--into` lets browsers read them.
 added:
 - "client: idempotent-outcome: unknown"
-- "client: access-control-expose-headers: Idempotent-Replayed,idempotent-outcome,retry-after,x-idempotency-refusal"
+- "client: access-control-expose-headers: Idempotent-Replayed,idempotent-outcome,retry-after,x-idempotency-refusal,x-should-retry"
 
 # Each is in "Differences from inline execution" of docs/reference/execution.md, or follows from it. A case
 # may add those that only it meets.
