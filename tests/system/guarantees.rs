@@ -91,10 +91,8 @@ async fn the_table_holds_in_a_users_own_envoy() {
         "defaults: {defaults}\nrules:\n- {}\n- {{ name: all }}\n",
         SHORT_TIMES.join("\n- ")
     );
-    // The rules of one route share the shortest `execute_timeout`. The rule for `/hangs` has a very
-    // short one, so it gets a route of its own.
-    let shop = RETRYING_SHOP.replace("prefix: /search", "prefix: /hangs");
-    let scratch = Scratch::with_files(&[("idempotency.yaml", &rules), ("envoy.yaml", &shop)]);
+    let scratch =
+        Scratch::with_files(&[("idempotency.yaml", &rules), ("envoy.yaml", RETRYING_SHOP)]);
 
     let mut into = command(&[
         "envoy-snippet",

@@ -197,20 +197,12 @@ pub fn has_direct_rule(config: &Config) -> bool {
     config.active_rules().any(|rule| rule.is_direct)
 }
 
-/// The shortest `execute_timeout` of the rules that use the execution listener. They share one
-/// route, which must time out before the filter gives up on any of them.
-pub fn shortest_execution(config: &Config) -> Option<Duration> {
-    config
-        .rules_through_listener()
-        .filter_map(Rule::execute_timeout)
-        .min()
-}
-
-/// Chooses the route's timeout: just below the shortest `execute_timeout`, or else Envoy's default,
-/// raised to the longest `wait_timeout`.
+/// Chooses the route's timeout: just below the longest `execute_timeout` of the rules that use the
+/// execution listener, or else Envoy's default, raised to the longest `wait_timeout`.
 fn choose_route_timeout(config: &Config) -> Timeout {
-    if let Some(shortest) = shortest_execution(config) {
-        return Timeout::BelowExecution(route_timeout(shortest).into());
+    let detached_rules = config.rules_through_listener();
+    if let Some(longest) = detached_rules.filter_map(Rule::execute_timeout).max() {
+        return Timeout::BelowExecution(route_timeout(longest).into());
     }
 
     let wait = longest_wait(config);

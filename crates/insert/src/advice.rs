@@ -1,6 +1,7 @@
 //! Warns where the result protects less than it could, although `validate` accepts it.
 
-use idempotency::config::{Config, OnAbandoned, Rule};
+use idempotency::config::{Config, OnAbandoned};
+use idempotency_lint::group_by_retry;
 use idempotency_manifest::Manifest;
 use idempotency_manifest::edit::Part;
 use idempotency_model::envoy::{ConnectionManager, RouteTable};
@@ -30,42 +31,33 @@ pub fn warn_of_rules(config: &Config, is_native: bool, warnings: &mut Warnings) 
         )));
     }
 
-    risks.extend(rule_warning(
-        config,
-        |rule| rule.on_abandoned == OnAbandoned::Takeover,
-        "if Envoy crashes while a request is running, the retry runs that request again",
-        "on_abandoned: retain",
-    ));
-    risks.extend(rule_warning(
-        config,
-        |rule| rule.execute_timeout().is_none(),
-        "if a client times out, Envoy cancels its request, and its retry gets 424",
-        "execution: detached",
-    ));
+    let taking_over: Vec<&str> = config
+        .enforced_rules()
+        .filter(|rule| rule.on_abandoned == OnAbandoned::Takeover)
+        .map(|rule| rule.name.as_str())
+        .collect();
+    if !taking_over.is_empty() {
+        let risk = "if Envoy crashes while a request is running, the retry runs that request again";
+        risks.push(rule_warning(&taking_over, risk, "on_abandoned: retain"));
+    }
+
+    let inline_rules = config
+        .enforced_rules()
+        .filter(|rule| rule.execute_timeout().is_none());
+    for (retry, names) in group_by_retry(inline_rules) {
+        let risk =
+            format!("if a client times out, Envoy cancels its request, and its retry {retry}");
+        risks.push(rule_warning(&names, &risk, "execution: detached"));
+    }
 
     warnings.add(Harm::ChosenRisk, risks);
 }
 
-/// One warning that names all enforced rules with this risk, if there are any.
-fn rule_warning(
-    config: &Config,
-    has_risk: fn(&Rule) -> bool,
-    risk: &str,
-    remedy: &str,
-) -> Option<Diagnostic> {
-    let names: Vec<&str> = config
-        .enforced_rules()
-        .filter(|rule| has_risk(rule))
-        .map(|rule| &*rule.name)
-        .collect();
-    if names.is_empty() {
-        return None;
-    }
-
-    Some(Diagnostic::general(format!(
+fn rule_warning(names: &[&str], risk: &str, remedy: &str) -> Diagnostic {
+    Diagnostic::general(format!(
         "rule {}: {risk}\n  -> for payments, set {remedy}",
         names.join(", ")
-    )))
+    ))
 }
 
 /// Warns of routes that stay unchanged.

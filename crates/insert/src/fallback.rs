@@ -6,6 +6,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, Rule};
+use idempotency_lint::describe_retries;
 use idempotency_manifest::{InputError, Loaded};
 use idempotency_model::meaning::Difference;
 use serde_json::{Map, Value};
@@ -15,9 +16,6 @@ use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_in_bootstrap;
 use crate::settings;
 
-const PRICE: &str = "If a client disconnects, Envoy cancels its request, and a retry gets 424";
-const PRICE_WITH_RELEASE: &str =
-    "If a client disconnects, Envoy cancels its request, and a retry runs it again";
 const LOST_WAIT: &str =
     ". While the service restarts, these requests get 503 at once, despite wait_for_service";
 /// With this in front of its name, `--vouch-for` takes a rule whose requests may run again.
@@ -34,11 +32,11 @@ pub fn report(fallbacks: &[Fallback], inputs: Inputs<'_>) -> Result<Vec<Diagnost
 
     for group in group_by_causes(fallbacks) {
         let mut releasing = releasing_rules(&group, inputs.config);
-        let mut price = if releasing.is_empty() {
-            PRICE.to_owned()
-        } else {
-            PRICE_WITH_RELEASE.to_owned()
-        };
+        let rules = inputs.config.active_rules();
+        let mut price = format!(
+            "If a client disconnects, Envoy cancels its request, and a retry {}",
+            describe_retries(rules.filter(|rule| group.rules.contains(rule.name.as_str())))
+        );
         if waits_for_service(&group, inputs.config) {
             price += LOST_WAIT;
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use envoy_config::largest_body;
 use idempotency::config::{Config, Mode, PathMatcher, Rule};
-use idempotency_lint::Code;
+use idempotency_lint::{Code, describe_retry};
 use idempotency_manifest::{Manifest, Span};
 use idempotency_model::envoy::{
     ConnectionManager, FilterPosition, GuardGap, HttpFilter, Mechanism, RefusedStreams, Risk,
@@ -31,9 +31,8 @@ pub struct Plan {
     pub pinned_retries: PinnedRetries,
     /// Whether its detached requests are still retried if they have not reached the service.
     pub keeps_safe_retries: bool,
-    /// The `execute_timeout` of each of the route's detached rules, with its name. Empty if the
-    /// route runs inline.
-    pub execute_timeouts: BTreeSet<(Duration, String)>,
+    /// The `execute_timeout` of each of the route's detached rules. Empty if the route runs inline.
+    pub execute_timeouts: BTreeSet<RuleTimeout>,
     /// The route's own timeout. Zero turns it off.
     pub timeout_seconds: f64,
     /// The longest time that the route gives a request; `None` if it has no limit.
@@ -43,12 +42,31 @@ pub struct Plan {
     pub is_secondary: bool,
     /// The names of its other time limits, which a detached request doesn't have.
     pub stream_limits: Vec<&'static str>,
-    /// The `execute_timeout` of each of the route's direct rules, with its name.
-    pub direct_timeouts: BTreeSet<(Duration, String)>,
+    /// The `execute_timeout` of each of the route's direct rules.
+    pub direct_timeouts: BTreeSet<RuleTimeout>,
     /// The names of its time limits for each try.
     pub try_limits: Vec<&'static str>,
     /// Whether a header tells the router how to retry.
     pub has_retry_headers: bool,
+}
+
+/// A rule's `execute_timeout`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RuleTimeout {
+    pub limit: Duration,
+    pub rule: String,
+    /// What happens to the retry of a request that has reached the limit.
+    pub retry: String,
+}
+
+impl RuleTimeout {
+    fn from_rule(rule: &Rule) -> Option<Self> {
+        Some(Self {
+            limit: rule.execute_timeout()?,
+            rule: rule.name.clone(),
+            retry: describe_retry(rule),
+        })
+    }
 }
 
 /// Which covered requests a route can take.
@@ -436,23 +454,19 @@ impl<'m> Planner<'m> {
             .any(|rule| self.overlap(visited, rule) == Overlap::Yes)
     }
 
-    /// Collects the `execute_timeout` and the name of each direct rule in this mode on this route.
-    fn direct_timeouts(
-        &self,
-        visited: &VisitedRoute<'_, '_>,
-        mode: Mode,
-    ) -> BTreeSet<(Duration, String)> {
+    /// Collects the `execute_timeout` of each direct rule in this mode on this route.
+    fn direct_timeouts(&self, visited: &VisitedRoute<'_, '_>, mode: Mode) -> BTreeSet<RuleTimeout> {
         self.config
             .active_rules()
             .filter(|rule| rule.is_direct && rule.mode == mode)
             .filter(|rule| self.overlap(visited, rule) == Overlap::Yes)
-            .filter_map(|rule| Some((rule.execute_timeout()?, rule.name.clone())))
+            .filter_map(RuleTimeout::from_rule)
             .collect()
     }
 
-    /// Collects the `execute_timeout` and the name of each detached rule on this route. Rules that
+    /// Collects the `execute_timeout` of each detached rule on this route. Rules that
     /// only may apply count if none is certain to.
-    fn execute_timeouts(&self, visited: &VisitedRoute<'_, '_>) -> BTreeSet<(Duration, String)> {
+    fn execute_timeouts(&self, visited: &VisitedRoute<'_, '_>) -> BTreeSet<RuleTimeout> {
         if !self.is_detached(visited) {
             return BTreeSet::new();
         }
@@ -461,18 +475,18 @@ impl<'m> Planner<'m> {
         let mut possible = BTreeSet::new();
 
         for rule in self.config.rules_through_listener() {
-            let Some(timeout) = rule.execute_timeout() else {
+            let Some(timeout) = RuleTimeout::from_rule(rule) else {
                 continue;
             };
 
             match self.overlap(visited, rule) {
-                Overlap::Yes => certain.insert((timeout, rule.name.clone())),
-                Overlap::Maybe(_) => possible.insert((timeout, rule.name.clone())),
+                Overlap::Yes => certain.insert(timeout),
+                Overlap::Maybe(_) => possible.insert(timeout),
                 Overlap::No => continue,
             };
         }
 
-        // Another spelling of one rule's path must not shorten the time of the route's own rules.
+        // Another spelling of one rule's path must not change the time of the route's own rules.
         if certain.is_empty() {
             possible
         } else {

@@ -4,7 +4,6 @@
 //! methods. A split by path would miss `/Payments`, which the filter covers too.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use envoy_config::blocks::Seconds;
 use envoy_config::{buffer_limit, route_timeout};
@@ -18,7 +17,7 @@ use serde_json::json;
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::guard;
 use crate::notices::Notices;
-use crate::route_plan::{Fault, PinnedRetries, Plan, Planner, Resets, Takes};
+use crate::route_plan::{Fault, PinnedRetries, Plan, Planner, Resets, RuleTimeout, Takes};
 use crate::safe_retries::{NO_RETRIES, RETRY_POLICY};
 use crate::warnings::Harm;
 
@@ -369,11 +368,15 @@ impl Plan {
         !self.try_limits.is_empty()
     }
 
-    /// Tells the user that `limit` replaces the route's timeout, and warns where that shortens a
-    /// request's time.
-    fn report_timeout(&self, limit: Duration, notices: &mut Notices) {
+    /// Tells the user that `execute_timeout` replaces the route's timeout, and warns where that
+    /// shortens a request's time.
+    fn report_timeout(&self, notices: &mut Notices) {
         let line = self.span.line;
-        let new_timeout = shown(limit);
+        let timeouts = self.execute_timeouts.iter();
+        let mut limits: Vec<String> = timeouts.map(|timeout| shown(timeout.limit)).collect();
+        limits.dedup();
+        let new_timeout = limits.join(" or ");
+
         let old_timeout = if self.timeout_seconds > 0.0 {
             format!("{}s", self.timeout_seconds)
         } else {
@@ -394,24 +397,12 @@ impl Plan {
         notices.changes.push(Diagnostic::at(line, message));
         let warning = self.shortening_warning(&self.execute_timeouts);
         notices.warnings.add(Harm::Failures, warning);
-
-        for (execute_timeout, rule) in &self.execute_timeouts {
-            if *execute_timeout > limit {
-                let message = format!(
-                    "the route ends requests of rule {rule} after {new_timeout}, because that is the shortest \
-                     execute_timeout of the rules that share this route\n  -> give the rules the same \
-                     execute_timeout, or give the paths of each rule their own route"
-                );
-                let warning = Diagnostic::at(line, message);
-                notices.warnings.add(Harm::Failures, [warning]);
-            }
-        }
     }
 
     /// Warns if the route has given a request more time than the shortest of these
     /// `execute_timeout`s.
-    fn shortening_warning(&self, timeouts: &BTreeSet<(Duration, String)>) -> Option<Diagnostic> {
-        let (limit, _) = timeouts.first()?;
+    fn shortening_warning(&self, timeouts: &BTreeSet<RuleTimeout>) -> Option<Diagnostic> {
+        let RuleTimeout { limit, rule, retry } = timeouts.first()?;
         let new_timeout = shown(*limit);
 
         let remedy = match self.longest_seconds {
@@ -430,8 +421,13 @@ impl Plan {
                 Seconds::from(*limit)
             ),
         };
+        let of_rule = if timeouts.len() > 1 {
+            format!(" under rule {rule}")
+        } else {
+            String::new()
+        };
         let message = format!(
-            "a detached request now fails after {new_timeout}, and its retry gets 424\n  -> {remedy}"
+            "a detached request now fails after {new_timeout}{of_rule}, and its retry {retry}\n  -> {remedy}"
         );
         Some(Diagnostic::at(self.span.line, message))
     }
@@ -489,8 +485,9 @@ fn adapt_timeouts_and_resets(
     host: &mut Part,
     notices: &mut Notices,
 ) -> Result<(), Error> {
-    if let Some(limit) = set_execution_timeout(plan, host)? {
-        plan.report_timeout(limit, notices);
+    set_execution_timeout(plan, host)?;
+    if !plan.execute_timeouts.is_empty() {
+        plan.report_timeout(notices);
     }
 
     if let Resets::Narrowed { is_by_header, .. } = plan.resets {
@@ -501,23 +498,23 @@ fn adapt_timeouts_and_resets(
     Ok(())
 }
 
-/// Sets the timeout of an execution listener's route to just below the shortest `execute_timeout`
-/// of its rules, and removes the limits of its stream. Returns that `execute_timeout`, or `None` if
-/// the route has no detached rule.
-fn set_execution_timeout(plan: &Plan, host: &mut Part) -> Result<Option<Duration>, Error> {
-    let Some(&(limit, _)) = plan.execute_timeouts.first() else {
-        return Ok(None);
+/// Sets the timeout of an execution listener's route to just below the longest `execute_timeout`
+/// of its rules, and removes the limits of its stream. The filter itself ends the requests of the
+/// other rules.
+fn set_execution_timeout(plan: &Plan, host: &mut Part) -> Result<(), Error> {
+    let Some(longest) = plan.execute_timeouts.last() else {
+        return Ok(());
     };
 
     let action = require_editable(route_of(plan, host)?.get_mut("route"), plan.span)?;
     action.set(
         "timeout",
-        Part::parse(&Seconds::from(route_timeout(limit)).to_string())?,
+        Part::parse(&Seconds::from(route_timeout(longest.limit)).to_string())?,
     );
     action.remove("idle_timeout");
     action.remove("max_stream_duration");
 
-    Ok(Some(limit))
+    Ok(())
 }
 
 /// Switches off the retries of an execution listener's route if they have a limit for each try,

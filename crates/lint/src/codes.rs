@@ -153,8 +153,8 @@ codes! {
             rule, or no rule. This happens if a route's metadata or `route_metadata` changes, or \
             if covered requests move to a route that switches the filter off or chooses another \
             rule. It also happens if the listener changes a header, host or port that decides the \
-            rule. You also get this finding if a detached route now runs inline, where a retry \
-            gets 424 if its client gave up on the first request. Finally, you get it if \
+            rule. You also get this finding if a detached route now runs inline, where Envoy \
+            cancels a request whose client gives up. Finally, you get it if \
             `envoy-snippet` without `--into` would replace a bootstrap file.",
         remedy: "Give the new rule the [same \
             settings](operate/upgrade.md#change-the-configuration) as the old rule. If a route now \
@@ -305,7 +305,8 @@ codes! {
             prints both.",
     }
     ExecuteTimeout = "execute-timeout" {
-        meaning: "A route of the execution listener may take longer than `execute_timeout`.",
+        meaning: "A route of the execution listener may take longer than the longest `execute_timeout` of \
+            its rules.",
         remedy: "Lower the route's timeout, or raise `execute_timeout` above it.",
     }
     FailOpen = "fail-open" {

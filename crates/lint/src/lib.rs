@@ -50,6 +50,7 @@ pub use crate::report::{Finding, Severity};
 pub use crate::rules::change;
 pub use crate::rules::config::{rule_warnings, run_warnings};
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
+pub use crate::rules::retry::{describe_retries, describe_retry, group_by_retry};
 pub use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
 
 /// What to check, and how. The fields are the arguments of `idempotency validate`.

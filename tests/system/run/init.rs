@@ -254,12 +254,12 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
 }
 
 #[test]
-fn a_rule_that_needs_longer_than_the_others_gets_advice_on_its_route() {
+fn the_route_has_the_time_of_the_rule_that_needs_the_longest() {
     let scratch = Scratch::new();
     let slow =
         "rules:\n- { name: slow, match: { path: { prefix: /slow } }, execute_timeout: 2m }\n";
     snippet(&scratch, &run(&["init", "-"]).out.replace("rules:\n", slow))
-        .expect(0, "give rule slow a route of its own");
+        .expect(0, " timeout: 119.9s");
 }
 
 #[test]

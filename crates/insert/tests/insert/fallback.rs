@@ -106,7 +106,7 @@ fn a_rule_that_releases_an_unknown_outcome_falls_back_only_if_the_user_allows_it
 
     let inserted = protect_vouching(&with_subsets(), rule, &["rule:payments"]).unwrap();
     assert!(!is_detached(&inserted));
-    assert!(has_warning(&inserted, "a retry runs it again"));
+    assert!(has_warning(&inserted, "a retry runs again"));
 }
 
 #[test]

@@ -13,3 +13,4 @@ pub mod mesh;
 pub mod reader;
 pub mod redis;
 pub mod resending;
+pub mod retry;

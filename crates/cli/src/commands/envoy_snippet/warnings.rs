@@ -3,7 +3,7 @@
 use envoy_config::address::Address;
 use envoy_config::blocks::Store;
 use envoy_config::snippet;
-use idempotency::config::{Config, shown};
+use idempotency::config::Config;
 
 use super::args::{Args, Topology};
 use crate::output::Output;
@@ -65,19 +65,5 @@ pub fn warn_of_missing_parts(args: &Args, config: &Config, output: &Output) {
     }
     if config.protects_grpc() && !args.whole {
         eprintln!("note: gRPC also needs HTTP/2 in the service's cluster: --whole shows it");
-    }
-
-    let Some(shortest) = snippet::shortest_execution(config) else {
-        return;
-    };
-    for rule in config
-        .rules_through_listener()
-        .filter(|rule| rule.execute_timeout() > Some(shortest))
-    {
-        output.warn(&format!(
-            "the route ends requests after {}, the shortest execute_timeout: give rule {} a route of its own",
-            shown(shortest),
-            rule.name
-        ));
     }
 }

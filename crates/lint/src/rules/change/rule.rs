@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use envoy_config::scope_parts;
 use idempotency::config::{
-    FingerprintSpec, KeyFormat, KeyPart, KeySyntax, Mode, OnAbandoned, OnFailure, Rule, ScopePart,
+    FingerprintSpec, KeyFormat, KeyPart, KeySyntax, Mode, OnAbandoned, Rule, ScopePart,
     Unprotectable,
 };
 
@@ -12,6 +12,7 @@ use super::{
     Change, Kind, advice_to_keep, describe_life, downtime_advice, key, key_age, release,
     store_key_message,
 };
+use crate::rules::retry::describe_retry;
 
 const UUID_LENGTH: usize = 36;
 
@@ -79,12 +80,11 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
 }
 
 /// What happens to a request of this rule that runs inline, and to its retry.
-pub(super) fn price_of_inline(rule: &Rule) -> &'static str {
-    if rule.on_unknown == OnFailure::Release {
-        "Envoy cancels a request whose client disconnects, and its retry runs again"
-    } else {
-        "Envoy cancels a request whose client disconnects, and its retry gets 424"
-    }
+pub(super) fn price_of_inline(rule: &Rule) -> String {
+    format!(
+        "Envoy cancels a request whose client disconnects, and its retry {}",
+        describe_retry(rule)
+    )
 }
 
 /// Finds the changes that give the same request another store key, or none.

@@ -1,9 +1,11 @@
 //! Checks that Envoy closes an idle connection before the service does.
 
+use idempotency::config::Config;
 use idempotency_model::envoy::Cluster;
 
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity, with_lines};
+use crate::rules::retry::describe_retries;
 
 const EXTENSIONS: &str = "typed_extension_protocol_options";
 const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
@@ -12,7 +14,7 @@ const TIMEOUT: &str = "idle_timeout: 1s";
 
 /// Warns of a cluster that may use HTTP/1.1, and leaves it to the service to close idle
 /// connections.
-pub fn check(cluster: Cluster<'_>, report: &mut Report) {
+pub fn check(cluster: Cluster<'_>, config: &Config, report: &mut Report) {
     if cluster.speaks_only_http2() || cluster.shares_no_connection() {
         return;
     }
@@ -42,7 +44,8 @@ pub fn check(cluster: Cluster<'_>, report: &mut Report) {
         format!(
             "Envoy keeps idle connections to {name} {duration}: your service may close a \
              connection just as Envoy sends a request on it. The filter then can't know whether \
-             that request ran, so by default its retry gets 424"
+             that request ran, so its retry {}",
+            describe_retries(config.active_rules())
         ),
         with_lines(&advice, &lines),
     );

@@ -10,6 +10,7 @@ use idempotency_model::execution::ExecutionTarget;
 
 use crate::codes::Code;
 use crate::report::Report;
+use crate::rules::retry::describe_retries;
 
 const MIB: u64 = 1 << 20;
 /// The heap that Envoy and the module need beside a full embedded store.
@@ -32,7 +33,7 @@ pub fn check(manifest: &Manifest, config: &Config, report: &mut Report) {
         };
 
         check_bypass(manifest, listener, report);
-        check_idle_timer(manifest, manager, report);
+        check_idle_timer(manifest, manager, config, report);
         if let Some(table) = manager.pinned_routes() {
             check_breakers(manifest, table, config, report);
         }
@@ -105,7 +106,12 @@ fn check_bypass(manifest: &Manifest, listener: Listener<'_>, report: &mut Report
     }
 }
 
-fn check_idle_timer(manifest: &Manifest, manager: ConnectionManager<'_>, report: &mut Report) {
+fn check_idle_timer(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    config: &Config,
+    report: &mut Report,
+) {
     let idle = manager.stream_idle_seconds();
 
     if idle.value > 0.0
@@ -114,8 +120,11 @@ fn check_idle_timer(manifest: &Manifest, manager: ConnectionManager<'_>, report:
         report.warn(
             Code::OverloadManager,
             (manager.path(), idle.span),
-            "reduce_timeouts shortens the execution listener's stream_idle_timeout: it cancels \
-             running executions, and their retries get 424",
+            format!(
+                "reduce_timeouts shortens the execution listener's stream_idle_timeout: it cancels \
+                 running executions, and the retry of each {}",
+                describe_retries(config.rules_through_listener())
+            ),
             "set stream_idle_timeout: 0s here. execute_timeout still ends each execution",
         );
     }

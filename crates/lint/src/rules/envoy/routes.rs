@@ -186,7 +186,7 @@ impl Check<'_> {
             .flat_map(|cluster| cluster.connecting_clusters(self.manifest))
             .flatten()
         {
-            idle_connections::check(cluster, report);
+            idle_connections::check(cluster, self.config, report);
         }
     }
 

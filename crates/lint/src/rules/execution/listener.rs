@@ -11,6 +11,8 @@ use idempotency_model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Li
 use idempotency_model::execution::ExecutionTarget;
 
 use super::{context, copies, routes_and_filters};
+use idempotency_model::paths::overlap::Overlap;
+
 use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy::routes;
@@ -162,8 +164,9 @@ fn find_listener_or_report<'a>(
     listener
 }
 
-/// Reports the routes of the execution listener whose timeout is not below `execute_timeout`. The
-/// route must time out first, or the outcome of the execution is unknown.
+/// Reports the routes of the execution listener whose timeout is not below the longest
+/// `execute_timeout` of their rules. Only a route that times out first can report how far the
+/// execution got.
 fn check_route_timeouts(table: &NodeAtPath, pair: &ListenerPair<'_>, report: &mut Report) {
     let ListenerPair { config, rules, .. } = pair;
     let seconds = |rule: &Rule| rule.execute_timeout().unwrap_or_default().as_secs_f64();
@@ -193,6 +196,16 @@ fn check_route_timeouts(table: &NodeAtPath, pair: &ListenerPair<'_>, report: &mu
         }
 
         let (overlap, rule) = visited.find(rules, |rule| outlasts(seconds(rule)));
+        let (overlap_of_longer, _) = visited.find(rules, |rule| !outlasts(seconds(rule)));
+        let serves_longer_rule = match overlap_of_longer {
+            Overlap::Yes => true,
+            Overlap::Maybe(_) => overlap != Overlap::Yes,
+            Overlap::No => false,
+        };
+        if serves_longer_rule {
+            return;
+        }
+
         let limit = rule.map_or_else(
             || format!("{shortest} s"),
             |rule| format!("{} s of rule {}", seconds(rule), rule.name),
@@ -204,8 +217,7 @@ fn check_route_timeouts(table: &NodeAtPath, pair: &ListenerPair<'_>, report: &mu
                 "the route's timeout of {timeout} s is not below the execute_timeout of {limit}: the filter gives \
                  up while the service may still work, and can't tell how it ended"
             ),
-            "raise execute_timeout above it, or lower the route's timeout in the execution listener. With --into, let no \
-             route take the paths of rules with different execute_timeouts",
+            "raise execute_timeout above it, or lower the route's timeout in the execution listener",
         );
     });
 }

@@ -103,14 +103,6 @@
   remedy: "a route with at most timeout: 3600s"
   given: { action: "timeout: 7200s" }
   then: { execution: *longest, action: "timeout: 3600s" }
-- says: the route ends requests of rule payments after 1m
-  remedy: give the rules the same execute_timeout
-  given: { rules: &refunds "- { name: refunds, match: { path: { prefix: /refunds } }, scope: shared, execution: detached, execute_timeout: 1m }" }
-  then: { execution: "execution: detached\nexecute_timeout: 1m" }
-- says: the route ends requests of rule payments after 1m
-  remedy: or give the paths of each rule their own route
-  given: { rules: *refunds }
-  then: { match: "match: { prefix: /payments }", routes: "- { match: { prefix: /refunds }, route: { cluster: shop } }" }
 
 # Retries
 - says: requests that no rule covers are no longer retried, because each try has a time limit
