@@ -345,3 +345,41 @@ fn the_report_shows_projected_records_beside_the_quota() {
 
     as_text(&after_traffic(72_000, 100, 3600, 3000)).expect(exit::FINDINGS, "capacity 150%: ");
 }
+
+/// Runs the command on proxies that serve these metrics.
+async fn shadow_of_proxies(metrics: &[String], flags: &[&str]) -> Ended {
+    let server = FakeService::start().await;
+    let mut arguments = vec!["shadow".to_owned()];
+    for (index, text) in metrics.iter().enumerate() {
+        server.respond(&format!("/{index}"), Reply::ok(text.clone()));
+        arguments.push(format!("http://{}/{index}", server.addr()));
+    }
+
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    cli::run(&[&arguments, flags].concat())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_proxies_of_one_store_are_added_up() {
+    let needing_over_half = |store_mebibytes| after_traffic(18_000, 1000, 3600, store_mebibytes);
+    let alone = shadow(&needing_over_half(1000)).expect(0, "").json();
+    let needed = &alone["proxies"][0]["capacity"]["store_bytes"]["projected"];
+    let needed = needed.as_u64().unwrap();
+    assert!((500 << 20..1000 << 20).contains(&needed), "{alone}");
+
+    let sharing = [needing_over_half(1000), needing_over_half(1000)];
+    shadow_of_proxies(&sharing, &[])
+        .await
+        .expect(exit::FINDINGS, "for all 2 proxies");
+    let report = shadow_of_proxies(&sharing, &["--json"]).await.json();
+    let shared = &report["proxies"][0]["capacity"]["shared_store"];
+    assert_eq!(shared["store_bytes"]["projected"], 2 * needed);
+
+    let with_own_stores = [needing_over_half(1000), needing_over_half(1001)];
+    shadow_of_proxies(&with_own_stores, &[]).await.expect(0, "");
+}
+
+#[test]
+fn the_advice_after_a_pass_has_a_way_for_sidecars() {
+    as_text(&passing()).expect(0, "With a sidecar");
+}

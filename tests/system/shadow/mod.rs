@@ -3,4 +3,5 @@
 mod envoys;
 mod inputs;
 mod predictions;
+mod shared_store;
 mod traffic;

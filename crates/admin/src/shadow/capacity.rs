@@ -20,9 +20,21 @@ pub struct Capacity {
     pub response_bytes: Projection,
     /// The responses, and the least that a store needs for each record.
     pub store_bytes: Projection,
+    /// `None` unless other proxies of this check seem to use the same store.
+    pub shared_store: Option<SharedStore>,
     /// The part of the projection that the verdict relies on. It is below 1 for a short run.
     #[serde(skip)]
     weight: f64,
+}
+
+/// What all proxies of one store need together.
+#[derive(Serialize)]
+pub struct SharedStore {
+    pub proxies: usize,
+    pub store_bytes: Projection,
+    /// The part of `store_bytes` that the verdict relies on.
+    #[serde(skip)]
+    judged: Projection,
 }
 
 #[derive(Serialize)]
@@ -71,20 +83,54 @@ impl Capacity {
             records: Projection::new(records, quota(Gauge::RecordsLimit)),
             response_bytes: Projection::new(response_bytes, quota(Gauge::ResponseBytesLimit)),
             store_bytes: Projection::new(store_bytes, positive(Gauge::StoreBytesLimit)),
+            shared_store: None,
             weight: (seconds / judged_seconds).min(1.0),
         })
     }
 
+    /// Adds up the proxies that use this one's store. No metric names the store, so all that report
+    /// the same size are taken to share it.
+    pub(super) fn with_shared_store(mut self, all: &[Self]) -> Self {
+        let limit = self.store_bytes.limit;
+        let sharing: Vec<&Self> = all
+            .iter()
+            .filter(|other| limit.is_some() && other.store_bytes.limit == limit)
+            .collect();
+
+        let (mut projected, mut judged) = (0.0, 0.0);
+        for proxy in &sharing {
+            projected += proxy.store_bytes.projected as f64;
+            judged += proxy.store_bytes.projected as f64 * proxy.weight;
+        }
+
+        self.shared_store = (sharing.len() > 1).then(|| SharedStore {
+            proxies: sharing.len(),
+            store_bytes: Projection::new(projected, limit),
+            judged: Projection::new(judged, limit),
+        });
+        self
+    }
+
     /// The projected fill of the tightest limit.
     pub fn percent(&self) -> u64 {
-        let percents =
-            [&self.records, &self.response_bytes, &self.store_bytes].map(Projection::percent);
-        percents.into_iter().max().unwrap_or_default()
+        let shared = self.shared_store.as_ref();
+        let shared_percent = shared.map_or(0, |shared| shared.store_bytes.percent());
+
+        self.own_percent().max(shared_percent)
     }
 
     /// Whether a limit is exceeded, and not just by a short burst.
     pub fn is_exceeded(&self) -> bool {
-        self.percent() as f64 * self.weight > 100.0
+        let shared = self.shared_store.as_ref();
+
+        self.own_percent() as f64 * self.weight > 100.0
+            || shared.is_some_and(|shared| shared.judged.percent() > 100)
+    }
+
+    fn own_percent(&self) -> u64 {
+        let percents =
+            [&self.records, &self.response_bytes, &self.store_bytes].map(Projection::percent);
+        percents.into_iter().max().unwrap_or_default()
     }
 }
 

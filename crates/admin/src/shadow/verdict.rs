@@ -1,4 +1,4 @@
-//! Judges the metrics of one proxy.
+//! Judges the metrics of each proxy.
 
 use serde::Serialize;
 
@@ -8,6 +8,7 @@ use super::counters::{
     CAPACITY, CLAIMED, CRASHES, Counter, DUPLICATES, OBJECTIONS, OPTIONAL, WITHOUT_KEY,
 };
 use super::metrics::Metrics;
+use super::source::Source;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -56,7 +57,25 @@ impl Counted {
 }
 
 impl Report {
-    pub fn new(proxy: String, metrics: Result<Metrics, String>, accepted: &Accepted) -> Self {
+    /// Judges each proxy by its own metrics, and by what it needs of a store together with the others.
+    pub fn for_all(sources: &[Source], accepted: &Accepted) -> Vec<Self> {
+        let all_metrics: Vec<_> = sources.iter().map(Source::read).collect();
+        let readable = all_metrics.iter().flatten();
+        let capacities: Vec<Capacity> = readable.filter_map(Capacity::project).collect();
+
+        sources
+            .iter()
+            .zip(all_metrics)
+            .map(|(source, metrics)| Self::new(source.to_string(), metrics, &capacities, accepted))
+            .collect()
+    }
+
+    fn new(
+        proxy: String,
+        metrics: Result<Metrics, String>,
+        capacities: &[Capacity],
+        accepted: &Accepted,
+    ) -> Self {
         let mut report = Self {
             proxy,
             verdict: Verdict::Unreadable,
@@ -74,7 +93,7 @@ impl Report {
 
         match metrics {
             Ok(metrics) => {
-                report.read_numbers(&metrics);
+                report.read_numbers(&metrics, capacities);
                 report.judge(&metrics, accepted);
             }
             Err(error) => report.error = Some(error),
@@ -82,13 +101,13 @@ impl Report {
         report
     }
 
-    fn read_numbers(&mut self, metrics: &Metrics) {
+    fn read_numbers(&mut self, metrics: &Metrics, capacities: &[Capacity]) {
         self.duplicates = DUPLICATES.iter().try_fold(0, |sum: u64, name| {
             Some(sum.saturating_add(metrics.get(name)?))
         });
         self.without_key = metrics.get(WITHOUT_KEY);
         self.uptime_seconds = metrics.uptime_seconds;
-        self.capacity = Capacity::project(metrics);
+        self.capacity = Capacity::project(metrics).map(|own| own.with_shared_store(capacities));
         self.not_counted = OPTIONAL
             .into_iter()
             .filter(|name| metrics.get(name).is_none())

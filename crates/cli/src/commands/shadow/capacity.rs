@@ -12,6 +12,10 @@ const UNKNOWN: &str = "  room in the store: not checked, so the verdict doesn't 
 const BELOW_SETTING: &str = "    a quota holds less than the value that you set, for two reasons. A record \
     counts against the quota for up to 10% longer than its TTL, and one caller may use only a share of the \
     quota";
+const SAME_SIZE: &str = "    these proxies report a store of the same size, so they are taken to share it. If \
+    they don't, check the proxies of each store separately";
+const OTHER_PROXIES: &str = "    if other proxies use this store too, it must hold the sum of their totals. To \
+    have that checked, give this command the addresses of all those proxies at once";
 const TOO_SHORT: &str = "    this traffic would exceed a limit, but it may have been only a short burst, so \
     it doesn't affect the verdict yet. Check again after at least ten minutes and 100 requests";
 
@@ -34,6 +38,14 @@ pub fn describe(capacity: Option<&Capacity>) -> Vec<String> {
         ),
         compare(&capacity.store_bytes, "in total", "the store", mebibytes),
     ];
+
+    if let Some(shared) = &capacity.shared_store {
+        let what = format!("for all {} proxies", shared.proxies);
+        lines.push(compare(&shared.store_bytes, &what, "the store", mebibytes));
+        lines.push(SAME_SIZE.to_owned());
+    } else if capacity.store_bytes.limit.is_some() {
+        lines.push(OTHER_PROXIES.to_owned());
+    }
 
     if capacity
         .records

@@ -17,7 +17,10 @@ use crate::running::envoy::RunningEnvoy;
 /// It is no condition of a pass, because the metrics don't show whether the service has restarted.
 const RESTART_ADVICE: &str = "A restart of your service can block payments. If your service hasn't \
     restarted while in shadow mode, restart it once while clients are paying and retrying, and then run \
-    this check again. docs/operate/restart.md explains how to restart it.";
+    this check again. docs/operate/restart.md explains how to restart it. With a sidecar, that \
+    restart also erases the counters, so a second check would prove nothing. Keep this verdict instead, and \
+    rehearse the restart outside production with `mode: enforce`. Afterwards, `idempotency list --state \
+    failed` must show no record.";
 const UNKNOWN: &str = "unknown";
 
 /// Say whether the rules in shadow mode are safe to enforce.
@@ -30,7 +33,8 @@ const UNKNOWN: &str = "unknown";
 /// The exit code is 0 only if every proxy passes. To pass, a proxy must have claimed at least one
 /// key, which means that it has recorded a new request in the store. Each counter that shows a
 /// problem must also be 0, unless you accept it with --accept. If the quotas or the store are too
-/// small for the observed traffic, that problem is reported as the counter `capacity`.
+/// small for the observed traffic, that problem is reported as the counter `capacity`. Proxies that
+/// report a store of the same size are taken to share that store, so their traffic is added up.
 ///
 /// If you specify no URL, the command also checks that the running Envoy uses the same store and
 /// scopes as the configuration in this folder.
@@ -86,10 +90,7 @@ fn judge(proxies: &[String], args: &Args) -> Result<Vec<Report>, Failure> {
     let sources = Source::parse_all(proxies)?;
     let accepted = Accepted::parse(&args.accept)?;
 
-    Ok(sources
-        .iter()
-        .map(|source| Report::new(source.to_string(), source.read(), &accepted))
-        .collect())
+    Ok(Report::for_all(&sources, &accepted))
 }
 
 /// Judges the Envoy at the admin address of the last output, unless it runs with other settings.
