@@ -116,6 +116,14 @@ impl Admin {
         self.call(Method::GET, "/stats/prometheus")
     }
 
+    /// Whether nothing accepts connections at this address.
+    pub fn is_closed(&self) -> bool {
+        matches!(
+            self.try_call(Method::GET, "/ready"),
+            Err(CallError::NotConnected(_))
+        )
+    }
+
     /// The running configuration, which may hold secrets. It fails soon if nothing answers.
     pub fn config_dump(&self) -> Result<String, String> {
         // Even an error status shows that Envoy is there, and so worth the wait for a large dump.

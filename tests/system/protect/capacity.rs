@@ -14,11 +14,24 @@ pub fn add_quotas(folder: &Folder, quotas: &str) {
 
 #[test]
 fn a_large_database_sustains_a_rate_in_proportion_to_its_limit() {
-    for (limit, rate) in [("20GiB", "58.8"), ("2000GiB", "5884.3")] {
+    for (limit, rate) in [("20GiB", "58.8"), ("2000GiB", "5884.3"), ("2TiB", "6025.5")] {
         Folder::new(&[POSTGRES, &format!("store_limit: {limit}")])
             .protect_offline()
             .expect(0, &format!("sustains {rate} new keys per second"));
     }
+}
+
+#[test]
+fn a_database_without_a_limit_gets_the_line_to_add() {
+    let ended = Folder::new(&[POSTGRES])
+        .protect_offline()
+        .expect(0, "--rate");
+
+    let (_, rest) = ended.out.split_once("To prevent that, add `").unwrap();
+    let (line, _) = rest.split_once('`').unwrap();
+    Folder::new(&[POSTGRES, line])
+        .protect_offline()
+        .expect(0, "new keys per second");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -110,3 +110,43 @@ fn settings_in_a_subfolder_read_the_bootstrap_of_their_own_checkout() {
     let output = second.text("production/protected.yaml");
     assert!(output.contains("/second-checkout"), "{settings}");
 }
+
+#[test]
+fn environments_in_sibling_folders_write_their_own_outputs_into_one_folder() {
+    let folder = Folder::new(&[REDIS]);
+    let template = folder.text("idempotency.yaml");
+    fs::remove_file(folder.0.path().join("idempotency.yaml")).unwrap();
+    fs::create_dir(folder.0.path().join("out")).unwrap();
+
+    for name in ["staging", "production"] {
+        let paths = format!("file: ../envoy.yaml\n  output: ../out/{name}.yaml");
+        let settings = template.replace("file: envoy.yaml", &paths);
+        fs::create_dir(folder.0.path().join(name)).unwrap();
+        folder.0.put(&format!("{name}/idempotency.yaml"), &settings);
+
+        folder
+            .run(&format!("protect {name}/idempotency.yaml --offline"))
+            .expect(0, "this is a first run");
+    }
+
+    // A new name for its own output is still no first run.
+    let settings = "production/idempotency.yaml";
+    folder.edit(settings, "out/production.yaml", "out/live.yaml");
+    let refused = folder
+        .run(&format!("protect {settings} --offline"))
+        .expect(exit::FINDINGS, "out/production.yaml was generated");
+    assert!(!refused.err.contains("staging"), "{refused:?}");
+}
+
+#[test]
+fn a_variable_in_envoys_address_of_the_store_is_an_error_about_that_setting() {
+    let folder = Folder::new(&[REDIS, "seen_by_envoy: { address: '${HOST}:6379' }"]);
+
+    let refused = without_writing(&folder, || folder.protect_offline())
+        .expect(exit::USAGE, "idempotency.yaml")
+        .expect(exit::USAGE, "envoy.seen_by_envoy.address");
+    assert!(!refused.err.contains("envoy.yaml"), "{refused:?}");
+
+    folder.edit("idempotency.yaml", "${HOST}", "localhost");
+    folder.protect_offline().expect(0, "wrote protected.yaml");
+}

@@ -281,6 +281,18 @@ fn one_line_says_that_only_the_last_output_was_compared() {
     }
 }
 
+#[test]
+fn no_command_to_drain_is_advised_for_an_address_at_which_nothing_listens() {
+    let closed = Port::new();
+    let folder = folder_with_admin("store: embedded", &closed);
+    folder.run("protect").expect(0, "");
+
+    let ended = folder.run("protect").expect(0, "no Envoy answers at");
+    assert!(!ended.out.contains("idempotency drain"), "{ended:?}");
+
+    folder.protect_offline().expect(0, "idempotency drain");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn shadow_passes_only_with_the_envoy_of_its_own_folder() {
     let redis = Redis::start().await;

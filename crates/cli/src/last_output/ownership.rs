@@ -6,7 +6,7 @@ use idempotency_manifest::File;
 use idempotency_options::EnvoySection;
 
 use super::notes::Notes;
-use super::search::files_for_envoy;
+use super::search::{files_for_envoy, named_output};
 use crate::exit::Failure;
 use crate::generated::text::{PROTECT_HEADING, is_one_file, is_same_place};
 
@@ -82,14 +82,6 @@ fn outputs_of_neighbours(settings: &Path) -> Vec<PathBuf> {
         .filter(|path| !is_one_file(path, settings))
         .filter_map(|path| named_output(path))
         .collect()
-}
-
-fn named_output(settings: &Path) -> Option<PathBuf> {
-    let file = File::read(settings).ok()?;
-    let plugin = file.plugin(None).ok()?;
-    let (_bootstrap, output) = EnvoySection::paths_despite_errors(&plugin, &file.name)?;
-
-    Some(output)
 }
 
 /// An output for the embedded store has no notes, but its first line names its settings too.

@@ -9,6 +9,7 @@ use idempotency_model::envoy::PROTECT_NOTES;
 use idempotency_options::EnvoySection;
 
 use super::notes::Notes;
+use crate::generated::text::is_one_file;
 
 /// The files that `protect` has written from `settings`, beside that file or beside `others`.
 pub fn outputs_of_protect(settings: &Path, others: &[&Path]) -> Vec<PathBuf> {
@@ -38,11 +39,41 @@ fn find(
     found.dedup();
 
     found.retain(|path| File::read(path).is_ok_and(|file| is_output(&file, &source)));
+    found.retain(|path| !is_output_of_namesake(path, settings));
     found
+}
+
+/// An output notes only the name of its settings, which the folder of another environment may have
+/// too. This looks beside and above the folder of `settings`, and below the folder of `output`.
+fn is_output_of_namesake(output: &Path, settings: &Path) -> bool {
+    let name = settings.file_name().unwrap_or_default();
+    let folder_of = |file: &Path| Path::new(".").join(file.parent().unwrap_or("".as_ref()));
+
+    [folder_of(settings).join(".."), folder_of(output)]
+        .into_iter()
+        .flat_map(|parent| entries(&parent).into_iter().chain([parent]))
+        .map(|folder| folder.join(name))
+        .filter(|namesake| namesake.is_file() && !is_one_file(namesake, settings))
+        .filter_map(|namesake| named_output(&namesake))
+        .any(|named| is_one_file(&named, output))
+}
+
+pub(super) fn named_output(settings: &Path) -> Option<PathBuf> {
+    let file = File::read(settings).ok()?;
+    let plugin = file.plugin(None).ok()?;
+    let (_bootstrap, output) = EnvoySection::paths_despite_errors(&plugin, &file.name)?;
+
+    Some(output)
 }
 
 /// The YAML and JSON files in a folder.
 pub(super) fn files_for_envoy(folder: &Path) -> Vec<PathBuf> {
+    let mut files = entries(folder);
+    files.retain(|path| path.is_file() && EnvoySection::may_be_output(path));
+    files
+}
+
+fn entries(folder: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(Path::new(".").join(folder)) else {
         return Vec::new();
     };
@@ -50,7 +81,6 @@ pub(super) fn files_for_envoy(folder: &Path) -> Vec<PathBuf> {
     entries
         .flatten()
         .map(|entry| folder.join(entry.file_name()))
-        .filter(|path| path.is_file() && EnvoySection::may_be_output(path))
         .collect()
 }
 

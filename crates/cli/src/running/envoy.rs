@@ -46,6 +46,13 @@ impl RunningEnvoy {
     }
 }
 
+/// Whether nothing accepts connections at the address of an admin interface.
+pub fn is_closed(address: &str) -> bool {
+    let admin = Address::parse(address).map(|address| Admin::at(&address));
+
+    matches!(admin, Ok(Ok(admin)) if admin.is_closed())
+}
+
 /// Spells the `address` of an admin interface as a user would give it. `None` unless it is fixed.
 /// The path of a socket is relative to `folder`.
 pub fn admin_url(address: &Node, folder: &Path) -> Option<String> {

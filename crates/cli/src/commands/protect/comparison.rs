@@ -6,6 +6,7 @@ use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_with_dum
 use idempotency_manifest::{File, Span};
 
 use super::files::Files;
+use super::hidden_values::with_hidden_values;
 use crate::exit::Failure;
 use crate::generated::comparison::{Baseline, Comparison};
 use crate::running::envoy::RunningEnvoy;
@@ -32,7 +33,8 @@ pub fn compare(
             name: files.output.display().to_string(),
             bytes: text.as_bytes().to_vec(),
         };
-        let found = compare_with_dump(result, envoy.dump.clone(), allow)?;
+        let dump = with_hidden_values(&envoy.dump, files.last.as_ref());
+        let found = compare_with_dump(result, dump, allow)?;
         comparison.add_further(found, |finding| name_envoy(finding, envoy));
     }
     comparison.treat_as_error(Code::ChangedStore);
@@ -100,7 +102,7 @@ fn output_under_another_name(files: &Files) -> Option<Finding> {
         ),
         format!(
             "rename {earlier} to {output}, or set envoy.output to {earlier}, so that `protect` can check for unsafe \
-             changes"
+             changes. If {earlier} belongs to another environment, leave it alone, and pass --allow not-compared"
         ),
     ))
 }

@@ -12,7 +12,7 @@ use super::files::Files;
 use crate::exit::Failure;
 use crate::generated::comparison::Comparison;
 use crate::last_output::notes::Notes;
-use crate::running::envoy::{RunningEnvoy, admin_url};
+use crate::running::envoy::{RunningEnvoy, admin_url, is_closed};
 use crate::running::store_service::{ask_for_digest, store_digest};
 
 const OFFLINE: &str = "you passed --offline";
@@ -23,6 +23,8 @@ pub struct Deployed {
     /// The admin interface of the last output, or else that of the new one.
     pub admin_url: Option<String>,
     pub envoy: Result<RunningEnvoy, String>,
+    /// Whether it has asked, and nothing listens at the admin address.
+    pub is_envoy_absent: bool,
     is_envoy_outdated: bool,
     /// `None` if the settings need no store service.
     store_service: Option<Result<StoreService, String>>,
@@ -65,6 +67,7 @@ impl Deployed {
             return Ok(Self {
                 admin_url: urls.first().cloned(),
                 envoy: Err(OFFLINE.to_owned()),
+                is_envoy_absent: false,
                 is_envoy_outdated: false,
                 store_service: None,
             });
@@ -79,6 +82,7 @@ impl Deployed {
             .is_ok_and(|envoy| files.is_module_new || !has_same_inputs(&envoy.dump, result));
         Ok(Self {
             admin_url: urls.first().cloned(),
+            is_envoy_absent: envoy.is_err() && urls.iter().all(|url| is_closed(url)),
             envoy,
             is_envoy_outdated,
             store_service,

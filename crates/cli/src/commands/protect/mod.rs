@@ -3,6 +3,7 @@
 mod comparison;
 mod deployed;
 mod files;
+mod hidden_values;
 mod probe;
 mod report;
 mod reported;

@@ -18,8 +18,9 @@ use crate::generated::insertion::{print_change, print_warnings};
 use crate::output::Output;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const NO_LIMIT: &str = "the store has no size limit, so one caller can fill its disk. To prevent that, set \
-    envoy.store_limit";
+const NO_LIMIT: &str = "the store has no size limit, so one caller can fill its disk. To prevent that, add \
+    `store_limit: 10GiB`, with a size that fits your disk, to the section `envoy`. That is the line that `init \
+    --rate` writes";
 
 pub struct Report<'a> {
     pub section: &'a EnvoySection,

@@ -112,6 +112,11 @@ impl Steps<'_> {
             .map(|envoy| &envoy.address)
             .or(self.deployed.admin_url.as_ref());
         Some(match admin_url {
+            Some(url) if self.deployed.is_envoy_absent => {
+                format!(
+                    "no Envoy answers at {url}. If one runs elsewhere, drain it before you stop it"
+                )
+            }
             Some(url) => {
                 let url = shlex::try_quote(url).unwrap_or_default();
                 format!("idempotency drain {url} --stop")
