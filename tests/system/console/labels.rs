@@ -70,6 +70,15 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
         assert_each_label_finds_its_records(&operator, &keys).await;
         assert_eq!(operator.search("1234").await.records("alike"), [alike]);
 
+        let without_label = redis.completed(0xabcd << 48, b"paid");
+        let page = operator.search("abcd").await;
+        assert_eq!(page.records("alike"), [without_label]);
+        assert!(
+            !page.text().contains("Nothing was found"),
+            "{}",
+            page.text()
+        );
+
         assert_the_overview_escapes_and_cuts_labels(&operator).await;
         assert_pages_and_previews_show_whole_labels(&operator, &keys).await;
         assert_a_resolved_record_stays_in_search_and_decisions(&operator, &keys[0]).await;
