@@ -292,6 +292,18 @@ groups:
       description: '{{ $value | printf "%.0f" }} requests of the last 5 minutes were refused 503 execution-unavailable. Nothing ran.'
       runbook_url: docs/runbooks/execution-unavailable.md
 
+  - alert: IdempotencyRunsInline
+    # The long window keeps the alert on between the payments of a quiet shop. The short one ends it soon after a burst.
+    expr: |
+      rate(idempotency_detached_inline[15m]) / (rate(idempotency_detached_inline[15m]) + rate(idempotency_detached[15m])) > 0.1
+      unless rate(idempotency_detached_inline[5m]) / (rate(idempotency_detached_inline[5m]) + rate(idempotency_detached[5m])) <= 0.1
+    for: 15m
+    labels: { severity: warning }
+    annotations:
+      summary: 'Requests of detached rules run inline on {{ $labels.instance }}'
+      description: '{{ $value | humanizePercentage }} of those requests were not detached, probably because of a new route or listener. If the client of such a request times out, Envoy cancels the request, and its outcome is unknown.'
+      runbook_url: docs/runbooks/execution-unavailable.md
+
   - alert: IdempotencyServiceStaysUnavailable
     # Waits fail now, and also failed at least 7 minutes ago, so one restart of up to 4 minutes doesn't page. A quiet shop
     # has hours between two payments. So the alert looks further back if at least half of the recent payments have failed.

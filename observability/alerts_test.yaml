@@ -746,6 +746,46 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyExecutionUnavailable",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRunsInline fires
+  # A new route ends detached execution after 20 minutes.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_detached_inline{job="envoy",instance="a"}', values: '0x20 60+60x39' }
+  - { series: 'idempotency_detached{job="envoy",instance="a"}', values: '0+60x20 1200x39' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyRunsInline",alertstate="firing"}[1h])) or vector(0)
+    eval_time: 38m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRunsInline fires
+  # A quiet shop has one payment in ten minutes.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_detached_inline{job="envoy",instance="a"}', values: '0x9 1x9 2x9 3x9 4x9 5x9 6x9' }
+  - { series: 'idempotency_detached{job="envoy",instance="a"}', values: '0x69' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyRunsInline",alertstate="firing"}[1h])) or vector(0)
+    eval_time: 60m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyRunsInline stays quiet
+  # All payments run inline, but only for five minutes.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_detached_inline{job="envoy",instance="a"}', values: '0x20 60+60x4 300x34' }
+  - { series: 'idempotency_detached{job="envoy",instance="a"}', values: '0+60x20 1200x4 1260+60x34' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyRunsInline",alertstate="firing"}[1h])) or vector(0)
+    eval_time: 60m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyRunsInline stays quiet
+  # One payment in twenty has a header that no detached request can carry.
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_detached_inline{job="envoy",instance="a"}', values: '0+3x60' }
+  - { series: 'idempotency_detached{job="envoy",instance="a"}', values: '0+57x60' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencyRunsInline",alertstate="firing"}[1h])) or vector(0)
+    eval_time: 60m
+    exp_samples: [ { labels: '{}', value: 0 } ]
 # Nobody ends a pause that begins after 20 minutes.
 - name: IdempotencyServiceStaysUnavailable fires
   interval: 1m

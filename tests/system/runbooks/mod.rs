@@ -4,6 +4,7 @@
 
 mod capacity;
 mod decision;
+mod inline;
 mod mesh_names;
 mod pause;
 mod postgres;
@@ -119,7 +120,7 @@ fn each_alert_has_a_test_case() {
         &LOST_RECORD_ALERTS,
         &LOST_WRITE_ALERTS,
         &BACKSTOP_ALERTS,
-        &[pause::ALERT, postgres::ALERT],
+        &[inline::ALERT, pause::ALERT, postgres::ALERT],
         &settle::ALERTS,
         &capacity::ALERTS,
     ]
