@@ -12,6 +12,7 @@
 
 mod backstop;
 mod dry_run;
+mod gitops;
 mod grpc;
 mod helm_test;
 mod losses;

@@ -25,6 +25,8 @@ const SHORT_DRAIN: &str = "100ms";
 
 pub struct Release {
     pub site: Site,
+    /// What is laid over the example.
+    pub values: Value,
     role: Role,
     stores: Vec<StoreService>,
     _redis: Redis,
@@ -77,18 +79,24 @@ impl Release {
 
         let mut release = Release {
             site,
+            values,
             role,
             stores: vec![],
             _redis: redis,
         };
-        let replicas = release.deployment()["spec"]["replicas"].as_u64().unwrap();
-        assert_eq!(replicas, 2);
-        release.stores =
-            all_at_once((0..replicas).map(|_| release.store_pod(Some(SHORT_DRAIN)))).await;
-        let ready: Vec<_> = release.stores.iter().map(StoreService::addr).collect();
-        let host = release.store_host();
-        release.site.cluster.set_endpoints(&host, &ready);
+        release.start_store().await;
         release
+    }
+
+    /// Starts the store's pods as the Deployment has them now, in place of any that run.
+    pub async fn start_store(&mut self) {
+        let replicas = self.deployment()["spec"]["replicas"].as_u64().unwrap();
+        assert_eq!(replicas, 2);
+        self.stores = all_at_once((0..replicas).map(|_| self.store_pod(Some(SHORT_DRAIN)))).await;
+
+        let ready: Vec<_> = self.stores.iter().map(StoreService::addr).collect();
+        let host = self.store_host();
+        self.site.cluster.set_endpoints(&host, &ready);
     }
 
     /// Starts a proxy with all resources of the release.

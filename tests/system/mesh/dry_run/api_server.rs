@@ -230,7 +230,7 @@ impl ApiServer {
     }
 
     /// Points a command at this server.
-    fn connected(&self, mut command: Command) -> Command {
+    pub fn connected(&self, mut command: Command) -> Command {
         command
             .env("HOME", self.folder.path())
             .env("KUBECONFIG", self.folder.path().join("kubeconfig"));

@@ -9,7 +9,9 @@ use testkit::merge::parse_yaml;
 use testkit::mesh::Role;
 
 use super::helm::{CHART, TARGETS, output, render, resources, tool};
+use super::routes::server_with_cluster;
 use super::values::validated;
+use crate::gitops::{Repository, pipeline_step};
 use crate::targets::assert_valid;
 
 #[test]
@@ -75,6 +77,22 @@ fn the_gitops_pipeline_passes_without_the_filter_unless_that_was_lost() {
         }
         validate(&documents.join("\n---\n")).unwrap_err();
     }
+}
+
+#[test]
+fn the_dry_run_of_the_gitops_pipeline_accepts_resources_that_kubectl_has_applied() {
+    let server = server_with_cluster();
+    let repository = Repository::new("istio-gateway", &json!({}));
+    let run = |script: &str| output(&mut server.connected(repository.shell(script)), "");
+    let pipeline = pipeline_step("compare") + &pipeline_step("dry-run");
+
+    run(&pipeline).unwrap();
+    server
+        .kubectl(&["apply", "-f", "-"], &repository.rendered())
+        .unwrap();
+
+    run(&pipeline).unwrap();
+    run(&pipeline.replace("--take-ownership", "")).unwrap_err();
 }
 
 /// The check that a pipeline runs on the rendered chart before it applies that.

@@ -288,12 +288,18 @@ fn on_envoy_gateway_a_first_install_refuses_a_route_that_runs_twice_and_an_upgra
 
 /// An API server with the cluster of routes.txt, and a release for Istio's gateway.
 pub fn server_with_release() -> ApiServer {
+    let server = server_with_cluster();
+    server.install("istio-gateway", "{}").unwrap();
+    server
+}
+
+/// A server with the resources that all cases share.
+pub fn server_with_cluster() -> ApiServer {
     let server = ApiServer::start();
     let cluster = cluster_part();
     server
         .kubectl(&CREATE, cluster.strip_prefix("cluster").unwrap())
         .unwrap();
-    server.install("istio-gateway", "{}").unwrap();
     server
 }
 
