@@ -171,3 +171,51 @@ async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
         (0, 1)
     );
 }
+
+/// A second Envoy whose authorization server is down during a payment, and back for its retry. Returns
+/// the retry's status, and how often the service ran.
+async fn retry_after_outage_of_authorization(settings: &Value) -> (u16, usize) {
+    let (service, authorizer) = (FakeService::start().await, FakeService::start().await);
+    let replies = vec![Reply::status(500), Reply::status(200)];
+    authorizer.on("/pay", Behaviour::Sequence(replies));
+
+    let mut ext_authz = json!({
+        "@type": "type.googleapis.com/envoy.extensions.filters.http.ext_authz.v3.ExtAuthz",
+        "http_service": {"server_uri": {"uri": "authorizer", "cluster": "authorizer", "timeout": "30s"}},
+    });
+    deep_merge(&mut ext_authz, settings);
+    let second = Envoy::builder()
+        .without_filter()
+        .service_addr(service.addr())
+        .extra_cluster(envoy::config::cluster(
+            "authorizer",
+            authorizer.addr(),
+            false,
+        ))
+        .filters_before(vec![
+            json!({"name": "ext_authz", "typed_config": ext_authz}),
+        ])
+        .start()
+        .await;
+    let envoy = Envoy::builder().service_addr(second.addr()).start().await;
+
+    let (key, payment) = new_payment("/pay");
+    ask(&envoy, Protocol::Http1, &payment).await;
+    let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &payment).await;
+    (retry.status, service.executions_of(&key))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_manuals_status_for_an_error_of_ext_authz_lets_the_retry_pay() {
+    assert_eq!(
+        retry_after_outage_of_authorization(&json!({})).await,
+        (403, 0)
+    );
+
+    let advised = files::yaml_after("docs/reference/proxies.md", "## Another Envoy");
+    let advised = merge::parse_yaml(&advised);
+    assert_eq!(
+        retry_after_outage_of_authorization(&advised).await,
+        (200, 1)
+    );
+}
