@@ -99,6 +99,7 @@ class Istio(Stale):
     idle_policy = "destinationrule payments"
     idle_timeout_path = "/spec/trafficPolicy"
     idle_patch_page = CHART_PAGE
+    patch_block = "patch"
 
     def follow_guide(self, values, pods):
         self.install(values, pods)
@@ -114,7 +115,7 @@ class Istio(Stale):
         expect(self.has_sidecars or "drains for only 5 seconds" in notes, "the install doesn't warn of Istio's default drain")
 
         prepare = "".join(self.guide(name) for name in pods)
-        self.run(prepare + self.guide("patch"))
+        self.run(prepare + self.guide(self.patch_block))
         self.settle(self.proxies)
         notes = self.run(prepare + self.guide("install"))
         self.check_from_shadow_mode(notes, self.proxies, self.namespace, prepare + self.guide("restart") + self.guide("test"))
@@ -125,7 +126,7 @@ class Istio(Stale):
     def check_update_with_old_pods(self, values, pods):
         """The chart changes while the pods load the module of 0.7.0. The arguments name blocks of the guide."""
         settings = self.settings
-        new_pods = "".join(self.guide(name) for name in [*pods, "patch"])
+        new_pods = "".join(self.guide(name) for name in [*pods, self.patch_block])
         old_pods = new_pods.replace(f"{settings.registry}/", f"{settings.registry}/released/")
         old_pods = old_pods.replace(settings.command, settings.released_command).replace(settings.module, settings.released_module)
 

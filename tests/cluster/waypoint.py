@@ -8,6 +8,7 @@ from istio import Istio
 from namespace import MALFORMED_KEY, QUICK
 from shell import expect, until
 
+GATEWAY = "gateways.gateway.networking.k8s.io/waypoint"
 USE_WAYPOINT = "kubectl label service payments istio.io/use-waypoint=waypoint"
 LATER_PLUGIN = """
 apiVersion: extensions.istio.io/v1alpha1
@@ -67,6 +68,7 @@ spec:
 class Waypoint(Istio):
     proxies = "deployment/waypoint"
     host = "payments"
+    patch_block = "gateway-patch"
 
     def check(self):
         self.url = "http://payments:8080"
@@ -74,7 +76,7 @@ class Waypoint(Istio):
         self.apply("waypoint.yaml")
         self.run(f"""
             kubectl label namespace {self.namespace} istio.io/dataplane-mode=ambient
-            kubectl wait --for condition=Programmed --timeout 5m gateways.gateway.networking.k8s.io/waypoint
+            kubectl wait --for condition=Programmed --timeout 5m {GATEWAY}
             {USE_WAYPOINT}""")
         self.settle(self.proxies)
         self.admit_only_the_waypoint()
@@ -89,6 +91,7 @@ class Waypoint(Istio):
         self.check_closed_port()
         self.check_on_call()
         self.check_later_routes()
+        self.check_new_gateway()
         self.check_rollout()
         with self.load("a rollout of the service"):
             self.restart("deployment/payments")
@@ -130,6 +133,21 @@ class Waypoint(Istio):
         answer = self.send(url=f"http://{address}:8080")
         expect((answer["status"], answer["runs"]) == (0, 0), f"a request to a pod's address: {answer}")
         self.report("a request to a pod's address", "refused, ran 0")
+
+    def check_new_gateway(self):
+        key = uuid.uuid4().hex
+        expect(self.send(key=key)["status"] == 201, "the payment failed")
+
+        gateway = json.loads(self.run(f"kubectl get {GATEWAY} -o json"))
+        self.run(f"kubectl delete {GATEWAY} --cascade=foreground")
+        self.shell.apply(json.dumps({**gateway, "metadata": {"name": "waypoint"}, "status": {}}))
+        self.run(f"kubectl wait --for create --timeout 1m {self.proxies}")
+        self.settle(self.proxies)
+        self.await_filter()
+
+        answer = self.send(key=key)
+        expect((answer["status"], answer["runs"]) == (201, 1), f"a retry through the new waypoint: {answer}")
+        self.report("the Gateway is deleted and applied again", "its pod has the module; the retry is replayed, ran 1")
 
     def check_headers(self):
         forged = {"x-idempotency-inbound-cluster": self.cluster(8081)}

@@ -3,6 +3,7 @@
 mod failover;
 mod faults;
 mod lost_claim;
+mod other_database;
 mod payments_fixture;
 mod psql;
 mod race;
