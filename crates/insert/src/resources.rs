@@ -5,9 +5,9 @@ mod overload;
 pub mod runtime;
 
 use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
+use idempotency_manifest::PROTECT_NOTES;
 use idempotency_manifest::edit::{Document, EditError, Part};
 use idempotency_manifest::{Manifest, NodeAtPath, Span};
-use idempotency_model::envoy::PROTECT_NOTES;
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::ExecutionParts;

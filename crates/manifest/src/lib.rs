@@ -76,3 +76,6 @@ pub use set::{Group, Set};
 pub use span::Span;
 pub use template::{has_variable, may_have_variable};
 pub use unreadable::{Cause, Unreadable};
+
+/// The key under `filter_metadata` of [`Cluster::protect_notes`].
+pub const PROTECT_NOTES: &str = "idempotency.protect";

@@ -112,25 +112,31 @@ fn settings_in_a_subfolder_read_the_bootstrap_of_their_own_checkout() {
 }
 
 #[test]
-fn environments_in_sibling_folders_write_their_own_outputs_into_one_folder() {
+fn environments_in_their_own_folders_write_their_own_outputs_into_one_folder() {
     let folder = Folder::new(&[REDIS]);
     let template = folder.text("idempotency.yaml");
     fs::remove_file(folder.0.path().join("idempotency.yaml")).unwrap();
     fs::create_dir(folder.0.path().join("out")).unwrap();
 
     for name in ["staging", "production"] {
-        let paths = format!("file: ../envoy.yaml\n  output: ../out/{name}.yaml");
+        let paths = format!("file: ../../envoy.yaml\n  output: ../../out/{name}.yaml");
         let settings = template.replace("file: envoy.yaml", &paths);
-        fs::create_dir(folder.0.path().join(name)).unwrap();
-        folder.0.put(&format!("{name}/idempotency.yaml"), &settings);
+        fs::create_dir_all(folder.0.path().join(name).join("eu")).unwrap();
+        folder
+            .0
+            .put(&format!("{name}/eu/idempotency.yaml"), &settings);
 
         folder
-            .run(&format!("protect {name}/idempotency.yaml --offline"))
+            .run(&format!("protect {name}/eu/idempotency.yaml --offline"))
             .expect(0, "this is a first run");
     }
 
-    // A new name for its own output is still no first run.
-    let settings = "production/idempotency.yaml";
+    // A new name for its own output is still no first run, even if a backup names the old one.
+    let settings = "production/eu/idempotency.yaml";
+    fs::create_dir(folder.0.path().join("production/backup")).unwrap();
+    folder
+        .0
+        .put("production/backup/idempotency.yaml", &folder.text(settings));
     folder.edit(settings, "out/production.yaml", "out/live.yaml");
     let refused = folder
         .run(&format!("protect {settings} --offline"))
@@ -149,4 +155,16 @@ fn a_variable_in_envoys_address_of_the_store_is_an_error_about_that_setting() {
 
     folder.edit("idempotency.yaml", "${HOST}", "localhost");
     folder.protect_offline().expect(0, "wrote protected.yaml");
+}
+
+#[test]
+fn a_variable_in_a_setting_of_the_store_is_no_mistake_of_the_bootstrap() {
+    for settings in [
+        &[REDIS, "store_password_file: ${PASSWORD_FILE}"][..],
+        &["store: postgres://shop@${HOST}:1/payments"],
+    ] {
+        Folder::new(settings)
+            .protect_offline()
+            .expect(0, "wrote protected.yaml");
+    }
 }

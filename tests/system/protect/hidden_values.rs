@@ -115,8 +115,9 @@ async fn variables_that_were_filled_in_are_no_change_and_hide_none() {
     let folder = &deployment.folder;
     deployment.assert_unchanged_files_get_no_finding().await;
 
-    // The last output has this change too, but was never deployed.
-    folder.edit("idempotency.yaml", "eu-", "us-");
+    // The last output has this change too, but was never deployed. Its variable could stand for all
+    // of `eu-production`.
+    folder.edit("idempotency.yaml", "eu-", "");
     let accepted = folder.run("protect --offline --allow changed-scope");
     accepted.expect(0, "wrote protected.yaml");
     deployment

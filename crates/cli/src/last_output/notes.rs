@@ -7,35 +7,39 @@ use std::path::{Path, PathBuf};
 
 use idempotency_manifest::{File, Manifest, Node, Plugin};
 use idempotency_model::envoy::Cluster;
-use idempotency_options::{ConfigFile, StoreSettings};
+use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
 use serde_json::{Value, json};
 
 use crate::exit::Failure;
-use crate::generated::text::short_digest;
+use crate::generated::text::{is_one_file, short_digest};
 
 const SOURCE: &str = "source";
+const SOURCE_FOLDER: &str = "source_folder";
 const SETTINGS: &str = "settings";
 const SETTINGS_DIGEST: &str = "settings_digest";
 const BOOTSTRAP_DIGEST: &str = "bootstrap_digest";
 /// Enough to tell an edit; nothing relies on a digest against forgery.
 const DIGEST_DIGITS: usize = 16;
 
-#[derive(PartialEq)]
 pub struct Notes {
     /// The name of the file of settings, without its folder.
     pub source: String,
+    /// That folder, as seen from the output's. `None` in a file of 0.10.0 or earlier.
+    source_folder: Option<String>,
     pub store: StoreSettings,
     settings_digest: String,
     bootstrap_digest: String,
 }
 
 impl Notes {
-    pub fn new(store: &StoreSettings, settings: &ConfigFile, bootstrap: &File) -> Self {
+    pub fn new(section: &EnvoySection, settings: &ConfigFile, bootstrap: &File) -> Self {
         let source = Path::new(&settings.file.name).file_name();
+        let output = section.path(&section.output);
 
         Self {
             source: source.unwrap_or_default().to_string_lossy().into_owned(),
-            store: store.clone(),
+            source_folder: folder_from(Path::new(&settings.file.name), &output),
+            store: section.store.clone(),
             settings_digest: digest_of_settings(&settings.plugin),
             bootstrap_digest: digest_of_bootstrap(bootstrap),
         }
@@ -59,6 +63,7 @@ impl Notes {
         let text = |name| notes.text_field(name).unwrap_or_default().to_owned();
         Ok(Some(Self {
             source: text(SOURCE),
+            source_folder: notes.text_field(SOURCE_FOLDER).map(str::to_owned),
             store,
             settings_digest: text(SETTINGS_DIGEST),
             bootstrap_digest: text(BOOTSTRAP_DIGEST),
@@ -66,10 +71,12 @@ impl Notes {
     }
 
     pub fn to_yaml(&self) -> String {
-        let mut lines = vec![
-            format!("{SOURCE}: {}", json!(self.source)),
-            format!("{SETTINGS}:"),
-        ];
+        let mut lines = vec![format!("{SOURCE}: {}", json!(self.source))];
+        if let Some(folder) = &self.source_folder {
+            lines.push(format!("{SOURCE_FOLDER}: {}", json!(folder)));
+        }
+
+        lines.push(format!("{SETTINGS}:"));
         for (name, value) in self.store.to_json() {
             lines.push(format!("  {name}: {value}"));
         }
@@ -88,6 +95,36 @@ impl Notes {
         neighbour.parent().map(Path::to_owned).unwrap_or_default()
     }
 
+    /// Whether `output` may have been written from the file `settings`. That of another environment
+    /// can have the same name in another folder. If the noted file is gone, it may have been moved.
+    pub fn may_come_from(&self, settings: &Path, output: &Path) -> bool {
+        let folder = self.source_folder.as_ref();
+        let noted = folder.map(|folder| output.with_file_name(folder).join(&self.source));
+        let is_of_other_file =
+            noted.is_some_and(|noted| noted.is_file() && !is_one_file(&noted, settings));
+
+        settings.file_name() == Some(self.source.as_ref()) && !is_of_other_file
+    }
+
+    /// Whether the notes of both files pass `test`, or neither has any.
+    pub fn agree(left: &File, right: &File, test: fn(&Self, &Self) -> bool) -> bool {
+        let notes = |file: &File| Self::read(file, &file.manifest().ok()?).ok();
+
+        match (notes(left), notes(right)) {
+            (Some(Some(left)), Some(Some(right))) => test(&left, &right),
+            (Some(None), Some(None)) => true,
+            _ => false,
+        }
+    }
+
+    pub fn has_settings_of(&self, other: &Self) -> bool {
+        self.settings_digest == other.settings_digest
+    }
+
+    pub fn has_inputs_of(&self, other: &Self) -> bool {
+        self.has_settings_of(other) && self.bootstrap_digest == other.bootstrap_digest
+    }
+
     pub fn is_of_settings(&self, settings: &Plugin) -> bool {
         self.settings_digest == digest_of_settings(settings)
     }
@@ -104,6 +141,18 @@ impl Notes {
             .into_iter()
             .any(|bytes| self.bootstrap_digest == digest(bytes))
     }
+}
+
+/// The path from the folder of `output` to that of `settings`.
+fn folder_from(settings: &Path, output: &Path) -> Option<String> {
+    let real_folder = |file: &Path| Path::new(".").join(file.parent()?).canonicalize().ok();
+    let path = pathdiff::diff_paths(real_folder(settings)?, real_folder(output)?)?;
+
+    Some(if path.as_os_str().is_empty() {
+        ".".to_owned()
+    } else {
+        path.to_string_lossy().into_owned()
+    })
 }
 
 /// Comments and layout don't count.

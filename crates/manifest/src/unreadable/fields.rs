@@ -3,6 +3,7 @@
 //! The names here are in the notation of [`crate::field_types`].
 
 use super::Field;
+use crate::PROTECT_NOTES;
 use crate::field_types::mesh::MESH_FIELDS;
 use crate::field_types::{ENVOY_FIELDS, FieldRow, FieldType, Member};
 use crate::keys::Keys;
@@ -98,10 +99,10 @@ impl Shape {
 impl Field<'_> {
     /// Whether the field may have any value. It is a member of `map`.
     pub(super) fn is_harmless(self, map: &Node) -> bool {
-        let is_foreign_metadata =
-            self.is_among(&["filter_metadata.*"]) && !self.name.starts_with("idempotency");
+        let is_unread_metadata = self.is_among(&["filter_metadata.*"])
+            && (!self.name.starts_with("idempotency") || self.name == PROTECT_NOTES);
 
-        is_foreign_metadata || self.is_among(HARMLESS) || self.is_value_of_plain_header(map)
+        is_unread_metadata || self.is_among(HARMLESS) || self.is_value_of_plain_header(map)
     }
 
     /// The shape of its value, or of each of its items; `None` if no check depends on it.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Manifest, Node, NodeAtPath, Span};
+use idempotency_manifest::{Manifest, Node, NodeAtPath, PROTECT_NOTES, Span};
 
 use super::address::{Address, host_and_port};
 use super::http_filter::HttpFilter;
@@ -10,8 +10,6 @@ use super::redis::{self, DataSource};
 use super::route::{RetryPolicy, RouteLevel};
 use super::{Field, enabled_settings, find_all, members, typed_config};
 
-/// The key under `filter_metadata` of [`Cluster::protect_notes`].
-pub const PROTECT_NOTES: &str = "idempotency.protect";
 const PROTOCOL_OPTIONS: &str = "typed_extension_protocol_options";
 const EXPLICIT: &str = "explicit_http_config";
 const HTTP2: &str = "http2_protocol_options";

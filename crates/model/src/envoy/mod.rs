@@ -83,7 +83,7 @@ use idempotency_manifest::{Node, Span};
 
 pub use self::address::Address;
 pub use self::bootstrap::Bootstrap;
-pub use self::cluster::{Cluster, PROTECT_NOTES};
+pub use self::cluster::Cluster;
 pub(crate) use self::cluster_patch::{UNCOUNTED, patched_cluster_gap, patched_path_gap};
 pub use self::connection_manager::ConnectionManager;
 pub(super) use self::connection_manager::stream_window;

@@ -176,9 +176,8 @@ impl EnvoySection {
 impl SeenByEnvoy {
     fn read(reader: &mut Reader<'_>) -> Self {
         let parse_address = |text: &str| match Address::verbatim(text, Protocol::Http) {
-            Some(address) if address.host.contains(['{', '}']) => Err(
-                "expected HOST:PORT, and not a variable. `protect` compares this address with the earlier one to \
-                 notice another store. So fill in this file before you run `protect`",
+            _ if text.contains(['{', '}']) => Err(
+                "expected HOST:PORT, and not a variable. Fill in this file before you run `protect`",
             ),
             Some(_) => Ok(text.to_owned()),
             None => Err("expected HOST:PORT"),

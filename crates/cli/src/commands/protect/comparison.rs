@@ -101,8 +101,8 @@ fn output_under_another_name(files: &Files) -> Option<Finding> {
             "{output} is missing, but this is not a first run, because {earlier} was generated from the same settings"
         ),
         format!(
-            "rename {earlier} to {output}, or set envoy.output to {earlier}, so that `protect` can check for unsafe \
-             changes. If {earlier} belongs to another environment, leave it alone, and pass --allow not-compared"
+            "if {earlier} belongs to another environment, leave it alone, and pass --allow not-compared. Otherwise, rename \
+             {earlier} to {output}, or set envoy.output to {earlier}, so that `protect` can check for unsafe changes"
         ),
     ))
 }

@@ -179,13 +179,9 @@ impl StoreService {
 /// Whether both have the filter's same settings. Outputs with notes also tell an edit of the user's
 /// Envoy file.
 fn has_same_inputs(dump: &File, result: &File) -> bool {
-    let inputs = |file: &File| {
-        let notes = Notes::read(file, &file.manifest().ok()?).ok()?;
-        let settings = file.plugin(None).ok()?.as_written().to_json();
-        Some((notes, settings))
-    };
+    let settings = |file: &File| Some(file.plugin(None).ok()?.as_written().to_json());
 
-    inputs(dump) == inputs(result)
+    settings(dump) == settings(result) && Notes::agree(dump, result, Notes::has_inputs_of)
 }
 
 /// The Envoy at the first of these admin addresses that answers.

@@ -10,13 +10,16 @@ use regex_lite::Regex;
 use serde_json::Value;
 
 use super::files::Last;
+use crate::last_output::notes::Notes;
 
 /// What the dump has in place of a secret text, and of secret bytes.
 const REDACTED: [&str; 2] = ["[redacted]", "W3JlZGFjdGVkXQ=="];
 /// `${NAME}`, `$(NAME)`, `$NAME`, `{{ name }}` and `__NAME__`.
-const VARIABLE: &str = r"\$\{[^}]+\}|\$\(\w+\)|\$[A-Z]\w*|\{\{[^}]+\}\}|__[A-Z][A-Z0-9_]*__";
+const VARIABLE: &str = r"\$\{[^}]+\}|\$\(\w+\)|\$[A-Za-z]\w*|\{\{[^}]+\}\}|__[A-Z][A-Z0-9_]*__";
 /// The filter's settings are one text of JSON, in which a variable must not stand for other settings.
 const FILLED_IN: &str = r#"[^"\n]*"#;
+/// The field that has the settings of a Wasm plugin.
+const SETTINGS_FIELD: &str = "configuration";
 /// Each kind of resource in a bootstrap, and where a dump has the list and each resource.
 const RESOURCES: [(&str, &str, &str); 2] = [
     ("listeners", "static_listeners", "listener"),
@@ -38,7 +41,10 @@ fn restore_all(dump: &File, output: &File) -> Option<File> {
     let bootstrap = documents.iter().find(|node| node.is_map())?.to_json();
     let written_resources = field(&bootstrap, "static_resources")?;
 
-    let variable = Regex::new(VARIABLE).ok()?;
+    let restorer = Restorer {
+        variable: Regex::new(VARIABLE).ok()?,
+        has_deployed_settings: Notes::agree(dump, output, Notes::has_settings_of),
+    };
     let mut dumped: Value = serde_json::from_slice(&dump.bytes).ok()?;
     for part in dumped.get_mut("configs")?.as_array_mut()? {
         for (kind, list, wrapper) in RESOURCES {
@@ -49,7 +55,7 @@ fn restore_all(dump: &File, output: &File) -> Option<File> {
                 .flatten()
                 .filter_map(|entry| entry.get_mut(wrapper));
 
-            restore_items(resources.collect(), written, &variable);
+            restorer.restore_items(resources.collect(), written);
         }
     }
 
@@ -59,57 +65,73 @@ fn restore_all(dump: &File, output: &File) -> Option<File> {
     })
 }
 
-fn restore(dumped: &mut Value, written: &Value, variable: &Regex) {
-    match dumped {
-        Value::Object(fields) => {
-            for (name, value) in fields {
-                if let Some(written) = field(written, name) {
-                    restore(value, written, variable);
+struct Restorer {
+    variable: Regex,
+    /// Whether Envoy's file was written from the same settings as the last output. If it wasn't, a
+    /// variable in them could hide a change that was never deployed.
+    has_deployed_settings: bool,
+}
+
+impl Restorer {
+    fn restore(&self, dumped: &mut Value, written: &Value) {
+        match dumped {
+            Value::Object(fields) => {
+                for (name, value) in fields {
+                    if name == SETTINGS_FIELD && !self.has_deployed_settings {
+                        continue;
+                    }
+                    if let Some(written) = field(written, name) {
+                        self.restore(value, written);
+                    }
+                }
+            }
+            Value::Array(list) => self.restore_items(list.iter_mut().collect(), items(written)),
+            Value::String(text) if REDACTED.contains(&text.as_str()) => *dumped = written.clone(),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+                if self.is_filled_in(dumped, written) {
+                    *dumped = written.clone();
                 }
             }
         }
-        Value::Array(list) => restore_items(list.iter_mut().collect(), items(written), variable),
-        Value::String(text) if REDACTED.contains(&text.as_str()) => *dumped = written.clone(),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-            if is_filled_in(dumped, written, variable) {
-                *dumped = written.clone();
+    }
+
+    /// Pairs the items by their names, or else by their positions in lists of the same length.
+    fn restore_items(&self, dumped: Vec<&mut Value>, written: &[Value]) {
+        let has_same_length = dumped.len() == written.len();
+
+        for (index, item) in dumped.into_iter().enumerate() {
+            let name = item.get("name");
+            let is_namesake = |other: &&Value| name.is_some() && other.get("name") == name;
+            let at_same_position = written.get(index).filter(|_| has_same_length);
+            let counterpart = at_same_position
+                .filter(is_namesake)
+                .or_else(|| written.iter().find(is_namesake))
+                .or(at_same_position);
+
+            if let Some(counterpart) = counterpart {
+                self.restore(item, counterpart);
             }
         }
     }
-}
 
-/// Pairs the items by their names, or else by their positions in lists of the same length.
-fn restore_items(dumped: Vec<&mut Value>, written: &[Value], variable: &Regex) {
-    let has_same_length = dumped.len() == written.len();
+    /// Whether `written` has variables, and filling those in can give `dumped`.
+    fn is_filled_in(&self, dumped: &Value, written: &Value) -> bool {
+        let Some(template) = written.as_str().filter(|text| self.variable.is_match(text)) else {
+            return false;
+        };
 
-    for (index, item) in dumped.into_iter().enumerate() {
-        let name = item.get("name");
-        let is_namesake = |other: &&Value| name.is_some() && other.get("name") == name;
-        let at_same_position = written.get(index).filter(|_| has_same_length);
-        let counterpart = at_same_position
-            .filter(is_namesake)
-            .or_else(|| written.iter().find(is_namesake))
-            .or(at_same_position);
+        let fixed_parts: Vec<String> = self
+            .variable
+            .split(template)
+            .map(regex_lite::escape)
+            .collect();
+        let pattern = Regex::new(&format!("^{}$", fixed_parts.join(FILLED_IN)));
+        let text = dumped
+            .as_str()
+            .map_or_else(|| dumped.to_string(), str::to_owned);
 
-        if let Some(counterpart) = counterpart {
-            restore(item, counterpart, variable);
-        }
+        pattern.is_ok_and(|pattern| pattern.is_match(&text))
     }
-}
-
-/// Whether `written` has variables, and filling those in can give `dumped`.
-fn is_filled_in(dumped: &Value, written: &Value, variable: &Regex) -> bool {
-    let Some(template) = written.as_str().filter(|text| variable.is_match(text)) else {
-        return false;
-    };
-
-    let fixed_parts: Vec<String> = variable.split(template).map(regex_lite::escape).collect();
-    let pattern = Regex::new(&format!("^{}$", fixed_parts.join(FILLED_IN)));
-    let text = dumped
-        .as_str()
-        .map_or_else(|| dumped.to_string(), str::to_owned);
-
-    pattern.is_ok_and(|pattern| pattern.is_match(&text))
 }
 
 fn field<'v>(message: &'v Value, name: &str) -> Option<&'v Value> {

@@ -78,7 +78,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let files = Files::find(&path, section)?;
     store::check_password_file(section, output)?;
     let inserted = add_filter(args, &settings, section, &completed, &files.bootstrap)?;
-    let heading = heading(&path, section, &inserted);
+    let heading = heading(&settings, section, &inserted);
     let text = text::finish(&inserted.text, Some(&files.output), &heading)?;
 
     let result = File {
@@ -130,8 +130,9 @@ fn no_section(settings: &ConfigFile) -> Failure {
         )
     } else if settings.run.is_some() {
         format!(
-            "{name} has the section `run`, so it is for `idempotency run`. To write the settings for your own Envoy, \
-             run `idempotency init --envoy FILE`"
+            "{name} has the section `run`, so it is for `idempotency run`. To use your own Envoy, replace that section \
+             with `envoy: {{ file: envoy.yaml, store: URL }}`. Name the same store, and keep the rest of the file, so that \
+             retries still find their records"
         )
     } else {
         format!(
@@ -149,7 +150,7 @@ fn add_filter(
 ) -> Result<Inserted, Failure> {
     let mut allowed = allowed_by_comments(&settings.file.bytes);
     allowed.extend_from_slice(&args.allow);
-    let notes = Notes::new(&section.store, settings, bootstrap).to_yaml();
+    let notes = Notes::new(section, settings, bootstrap).to_yaml();
 
     let insertion = Insertion {
         filter: Entries {
@@ -174,14 +175,26 @@ fn add_filter(
 }
 
 /// It has no folder, so that the output is the same from wherever the command runs.
-fn heading(settings: &Path, section: &EnvoySection, inserted: &Inserted) -> Vec<String> {
-    let name = settings.file_name().unwrap_or_default().display();
+fn heading(settings: &ConfigFile, section: &EnvoySection, inserted: &Inserted) -> Vec<String> {
+    let name = Path::new(&settings.file.name)
+        .file_name()
+        .unwrap_or_default()
+        .display();
 
-    vec![
+    let mut lines = vec![
         format!(
             "{PROTECT_HEADING} from {name} and {}. Make your changes there, and run it again.",
             section.file
         ),
         reported::heading_line(&inserted.changes),
-    ]
+    ];
+
+    // `validate` of the output must accept the same warnings, such as those of a recipe. An accepted
+    // change would hide the next one too.
+    for allowed in allowed_by_comments(&settings.file.bytes) {
+        if !allowed.starts_with("changed-") {
+            lines.push(format!("validate --allow {allowed}"));
+        }
+    }
+    lines
 }
