@@ -1,8 +1,8 @@
 //! `protect` notices when the user's own lists of statuses get lost, as when the file is written anew.
 
-use testkit::{FakeService, Protocol, Redis, Reply, ask, new_payment};
+use testkit::{FakeService, Protocol, Redis, Reply, ask, exit, new_payment};
 
-use super::Folder;
+use super::{Folder, without_writing};
 
 const SETTINGS: &str = "idempotency.yaml";
 const MODE: &str = "  mode: enforce\n";
@@ -44,5 +44,25 @@ async fn lost_lists_get_a_warning_whose_advice_prevents_the_second_charge() {
     folder.edit(SETTINGS, MODE, WITH_LISTS);
     let restored = folder.protect_offline().expect(0, "");
     assert!(!restored.err.contains("[changed-"), "{restored:?}");
+    assert_eq!(executions_after_503(&folder).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_names_the_quota_to_add_and_the_lists_survive() {
+    let redis = Redis::start().await;
+    let store = format!("redis://{}", redis.addr());
+    let folder = Folder::new(&[&format!("store: {store}")]);
+    folder.edit(SETTINGS, MODE, WITH_LISTS);
+
+    let init = format!(
+        "init --envoy envoy.yaml --scope shared --path /payments --store {store} --rate 50"
+    );
+    let refused =
+        without_writing(&folder, || folder.run(&init)).expect(exit::REFUSED, "under store.redis");
+    let (_, lines) = refused.err.split_once("other settings:").unwrap();
+    let section = format!("store:\n redis:{lines}rules:");
+    folder.edit(SETTINGS, "rules:", &section);
+
+    folder.protect_offline().expect(0, "sustains 66.");
     assert_eq!(executions_after_503(&folder).await, 1);
 }

@@ -2,10 +2,9 @@
 //! recipes, as a file to edit.
 
 mod envoy;
+mod output_file;
 mod recipe;
 
-use std::fs::File;
-use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -144,7 +143,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let text = if name == "-" {
         yaml.clone()
     } else {
-        write(args, &yaml)?;
+        output_file::write(args, &yaml)?;
         next_steps(args, &rules, &name)
     };
 
@@ -385,28 +384,4 @@ impl Args {
             None => format!("idempotency run --upstream http://127.0.0.1:8080 --config {quoted}"),
         }
     }
-}
-
-fn write(args: &Args, yaml: &str) -> Result<(), Failure> {
-    let file = if args.force {
-        File::create(&args.file)
-    } else {
-        File::create_new(&args.file)
-    };
-
-    file.and_then(|mut file| file.write_all(yaml.as_bytes()))
-        .map_err(|error| {
-            let name = args.file.display();
-            if error.kind() == ErrorKind::AlreadyExists {
-                Failure::refused(format!(
-                    "{name} already exists, and replacing it would erase your edits. Edit that file, or specify another one"
-                ))
-            } else if error.kind() == ErrorKind::PermissionDenied {
-                Failure::usage(format!(
-                    "{name}: {error}\n  -> run this command as the folder's owner. In a container, set `user` to that owner"
-                ))
-            } else {
-                Failure::usage(format!("{name}: {error}"))
-            }
-        })
 }
