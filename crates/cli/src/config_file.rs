@@ -17,7 +17,8 @@ pub fn find(missing: &str, output: &Output) -> Result<PathBuf, Failure> {
     let path = PathBuf::from(NAME);
     let Ok(entry) = path.symlink_metadata() else {
         return Err(Failure::usage(format!(
-            "{missing} is missing, and this folder has no {NAME}: give it, or write that file with `idempotency init --upstream URL` or `init --envoy FILE`"
+            "{missing} is missing, and this folder has no {NAME}: give it, or name the file that has your settings. \
+             Only if you have no settings yet, write them with `idempotency init --upstream URL` or `init --envoy FILE`"
         )));
     };
 

@@ -9,7 +9,7 @@
   execution: detached
   execute_timeout: 30s
   on_abandoned: retain
-  # The protocol runs a retry after a 5xx: a handler that answers 5xx must not have charged, or must add
+  # The protocol runs a retry after a 5xx: a handler that answers 5xx or 408 must not have charged, or must add
   # `x-idempotency-control: outcome=fail`.
   # validate --allow on_failure@rule/checkout
   on_failure: release

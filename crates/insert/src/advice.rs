@@ -55,7 +55,7 @@ pub fn warn_of_rules(config: &Config, is_native: bool, warnings: &mut Warnings) 
 
 fn rule_warning(names: &[&str], risk: &str, remedy: &str) -> Diagnostic {
     Diagnostic::general(format!(
-        "rule {}: {risk}\n  -> for payments, set {remedy}",
+        "rule {}: {risk}\n  -> unless a second run or a cancelled request is harmless, set {remedy}",
         names.join(", ")
     ))
 }

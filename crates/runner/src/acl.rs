@@ -28,8 +28,8 @@ pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Error> {
         let missing = missing_rights(node, prefix)?;
         if !missing.is_empty() {
             return Err(Error::store(format!(
-                "Redis at {}: the user lacks {} for compact records: grant that with ACL SETUSER, or set \
-                 `store.redis.format: hash` in a file for --config",
+                "Redis at {}: the user lacks {} for compact records: grant that with ACL SETUSER. Only if this \
+                 Redis has no compact records yet, you can instead set `store.redis.format: hash` in a file for --config",
                 node.name(),
                 missing.join(" ")
             )));

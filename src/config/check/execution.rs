@@ -151,6 +151,8 @@ fn check_detached_rule(path: &str, rule: &SharedSettings, problems: &mut Problem
     if let Some((respond, at)) = rule.respond_timeout.given()
         && let Some(execute) = rule.execute_timeout.get()
         && respond >= execute
+        // One in `defaults` is meant for the rules that have no shorter limit of their own.
+        && (in_rule(at) || !rule.execute_timeout.given_at().is_some_and(in_rule))
     {
         problems.warn(at, "has no effect unless it is below execute_timeout");
     }

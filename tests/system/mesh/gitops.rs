@@ -115,6 +115,12 @@ fn the_commits_of_an_installation_pass_on_each_target() {
 
         repository.commit(&with_prefix("idem:other:"));
         assert_refused(repository.check(""), "changed-store");
+
+        repository.commit(&json!({"enabled": false}));
+        repository.check("").unwrap_err();
+        repository
+            .check("--allow changed-coverage --allow not-compared")
+            .unwrap();
     }
 }
 

@@ -14,16 +14,21 @@ use super::{Folder, REDIS};
 const SETTINGS: &str = "idempotency.yaml";
 const H1: Protocol = Protocol::Http1;
 
-/// The rule for payments has 2 minutes, as from `init`, and the recipe is pasted as the reference says.
+/// The rule for payments has 2 minutes, as from `init`.
 fn with_recipe(store: &str, recipe: &str) -> Folder {
     let folder = Folder::new(&[store]);
     folder.edit(SETTINGS, "mode:", "execute_timeout: 2m\n  mode:");
 
+    paste_recipe(&folder, recipe);
+    folder
+}
+
+/// Does as the reference says.
+fn paste_recipe(folder: &Folder, recipe: &str) {
     let printed = folder.run(&format!("init --recipe {recipe} -")).out;
     let (_, rest) = printed.split_once("\nrules:\n").unwrap();
     let rule = rest.split("\n\n").next().unwrap();
     folder.edit(SETTINGS, "\nrules:\n", &format!("\nrules:\n{rule}\n"));
-    folder
 }
 
 /// Returns the warning that has `text`.
@@ -44,6 +49,26 @@ fn no_recipe_shortens_the_route_of_the_payments() {
         assert!(!ended.err.contains("[execute-timeout]"), "{ended:#?}");
         let output = folder.text("protected.yaml");
         assert!(output.contains("timeout: 119.9s"), "{}", recipe.name);
+    }
+}
+
+#[test]
+fn no_recipe_adds_a_warning_about_the_settings_to_the_files_of_init() {
+    for recipe in envoy_config::recipe::all() {
+        let folder = Folder::new(&[]);
+        let options = "--store redis://127.0.0.1:1 --scope header:x-account-id --path /payments";
+        let settings = folder
+            .run(&format!("init - --envoy envoy.yaml {options}"))
+            .out;
+        folder.0.put(SETTINGS, &settings);
+        paste_recipe(&folder, recipe.name);
+
+        let protected = folder.protect_offline().expect(0, "");
+        let validated = folder.run("validate protected.yaml").expect(0, "");
+
+        for said in [protected.err, validated.out] {
+            assert!(!said.contains("[config]"), "{}: {said}", recipe.name);
+        }
     }
 }
 

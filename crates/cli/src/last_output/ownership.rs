@@ -6,7 +6,7 @@ use idempotency_manifest::File;
 use idempotency_options::EnvoySection;
 
 use super::notes::Notes;
-use super::search::{files_for_envoy, named_output};
+use super::search::files_for_envoy;
 use crate::exit::Failure;
 use crate::generated::text::{PROTECT_HEADING, is_one_file, is_same_place};
 
@@ -42,8 +42,9 @@ impl SharedOutput {
 
         format!(
             "{settings} has {output} as its output, but `protect` wrote that file from {owner}. So {output} has the \
-             rules and the store of {owner}\n  -> set another envoy.output in {settings}, and run `idempotency \
-             protect {settings}`. If {settings} replaces {owner}, remove {owner} instead"
+             rules and the store of {owner}\n  -> if {settings} replaces {owner}, move {owner} out of this folder, so \
+             that `protect` compares their settings. Only if {settings} is for another Envoy, set another envoy.output in \
+             it, and run `idempotency protect {settings}`. Nothing is compared then"
         )
     }
 
@@ -82,6 +83,14 @@ fn outputs_of_neighbours(settings: &Path) -> Vec<PathBuf> {
         .filter(|path| !is_one_file(path, settings))
         .filter_map(|path| named_output(path))
         .collect()
+}
+
+fn named_output(settings: &Path) -> Option<PathBuf> {
+    let file = File::read(settings).ok()?;
+    let plugin = file.plugin(None).ok()?;
+    let (_bootstrap, output) = EnvoySection::paths_despite_errors(&plugin, &file.name)?;
+
+    Some(output)
 }
 
 /// An output for the embedded store has no notes, but its first line names its settings too.

@@ -45,18 +45,18 @@ fn advice(chain: &str, start: &str) -> String {
 fn each_move_names_the_filters_that_it_passes() {
     #[rustfmt::skip]
     let rows = [
-        ("transcoder script login idempotency router", "put the transcoder behind", "transcoder passes script and login"),
-        ("idempotency transcoder login router", "put authentication", "login passes transcoder"),
-        ("limit login idempotency router", "move it right before the router", "limit passes login"),
-        ("idempotency login cors router", "put CORS", "cors passes login"),
-        ("idempotency login gzip router", "put the compressor", "gzip passes login"),
-        ("idempotency login web router", "put grpc_web", "web passes login"),
+        ("transcoder script login idempotency router", "put the transcoder behind", "`transcoder` changes places with `script` and `login`"),
+        ("idempotency transcoder login router", "put authentication", "`login` changes places with `transcoder`"),
+        ("limit login idempotency router", "move it right before the router", "`limit` changes places with `login`"),
+        ("idempotency login cors router", "put CORS", "`cors` changes places with `login`"),
+        ("idempotency login gzip router", "put the compressor", "`gzip` changes places with `login`"),
+        ("idempotency login web router", "put grpc_web", "`web` changes places with `login`"),
     ];
 
     for (chain, start, passes) in rows {
         let advice = advice(chain, start);
 
-        for expected in [passes, CAUTION, "login authenticates"] {
+        for expected in [passes, CAUTION, "`login` authenticates"] {
             assert!(advice.contains(expected), "{chain}: {advice}");
         }
     }
@@ -66,7 +66,10 @@ fn each_move_names_the_filters_that_it_passes() {
 fn a_move_past_no_authentication_names_none() {
     let advice = advice("idempotency script cors router", "put CORS");
 
-    assert!(advice.contains("cors passes script"), "{advice}");
+    assert!(
+        advice.contains("`cors` changes places with `script`"),
+        "{advice}"
+    );
     assert!(!advice.contains("authenticates"), "{advice}");
 }
 

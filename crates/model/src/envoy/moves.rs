@@ -21,7 +21,7 @@ impl<'m> FilterPosition<'m> {
         }
 
         let caution = format!(
-            "{advice}. With that move, {} passes {}, so these filters can see other paths or headers \
+            "{advice}. With that move, {} changes places with {}, so these filters can see other paths or headers \
              than they do now",
             names(&[moved]),
             names(&passed)
@@ -35,7 +35,7 @@ impl<'m> FilterPosition<'m> {
             _ => "authenticate",
         };
         format!(
-            "{caution}. {} {verb} requests, and a request that matches no rule there may pass unchecked. \
+            "{caution}. {} {verb} requests, and a request that matches no rule there may get through unchecked. \
              So make those rules cover each request as it looks both before and after the move. Then \
              test that a request without credentials is still refused",
             names(&authenticating)
@@ -65,9 +65,9 @@ impl<'m> FilterPosition<'m> {
 }
 
 fn names(filters: &[HttpFilter<'_>]) -> String {
-    let names: Vec<&str> = filters
+    let names: Vec<String> = filters
         .iter()
-        .map(|filter| filter.name().unwrap_or(filter.kind()))
+        .map(|filter| format!("`{}`", filter.name().unwrap_or(filter.kind())))
         .collect();
 
     names.join(" and ")

@@ -55,6 +55,11 @@ pub fn complete_store(
     }
 
     match store {
+        Store::Unnamed if settings.contains_key("service") => {
+            let why = "it is Redis: add --redis URL. For `envoy-snippet --store-service`, add `cluster: idempotency-store` \
+                       under store.redis instead";
+            return Err(invalid("store", why));
+        }
         Store::Unnamed if written.is_some() => {
             return Err(invalid("store", "it is Redis: add --redis URL"));
         }

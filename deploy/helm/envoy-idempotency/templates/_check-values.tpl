@@ -96,7 +96,7 @@
 {{- if $postgres.url }}
   {{- range $name, $value := set (deepCopy $redis) "passwordSecret" $redis.passwordSecret.name }}
     {{- if $value }}
-      {{- fail (printf "remove `redis.%s`: with `postgres.url`, the records are in PostgreSQL" $name) }}
+      {{- fail (printf "remove `redis.%s`: with `postgres.url`, the records are in PostgreSQL. If Redis has records already, their retries then run again" $name) }}
     {{- end }}
   {{- end }}
   {{- if regexMatch "://[^@]*:[^@]*@|[?&]password=" $postgres.url }}
@@ -189,7 +189,12 @@
 {{- if omit ($filter.store | default dict) "redis" }}
   {{- fail "`filter.store` may only have `redis`: with another store, a retry that reaches another pod runs again" }}
 {{- end }}
-{{- range list "cluster" "service" "gateway" "url" "urls" "sentinel" "password_env" "min_replicas" }}
+{{- range $setting, $value := dict "sentinel" "sentinel" "min_replicas" "minReplicas" }}
+  {{- if hasKey (dig "store" "redis" dict $filter) $setting }}
+    {{- fail (printf "remove `filter.store.redis.%s`, and set `redis.%s` in its place: the filter reaches its records through the store" $setting $value) }}
+  {{- end }}
+{{- end }}
+{{- range list "cluster" "service" "gateway" "url" "urls" "password_env" }}
   {{- if hasKey (dig "store" "redis" dict $filter) . }}
     {{- fail (printf "remove `filter.store.redis.%s`: the filter reaches its records through the store, so set `redis` or `postgres`" .) }}
   {{- end }}

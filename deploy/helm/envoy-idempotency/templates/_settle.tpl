@@ -69,6 +69,6 @@
   {{- $needed = without $needed . }}
 {{- end }}
 {{- if $needed }}
-  {{- fail (printf "add %s to the `labels` of the rule %v, or of `filter.defaults`: `settle` would store no answer" (join " and " $needed) .name) }}
+  {{- fail (printf "add %s to the `labels` of the rule %v, or of `filter.defaults`: `settle` would store no answer. If the caller is a secret such as an API key, remove `settle` instead, because labels are readable in the store" (join " and " $needed) .name) }}
 {{- end }}
 {{- end }}

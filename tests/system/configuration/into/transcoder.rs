@@ -141,7 +141,7 @@ async fn the_advice_to_move_the_transcoder_keeps_the_authentication_that_it_over
     insert(DETACHED_RULE, &original, &[])
         .expect(exit::REFUSED, "move the transcoder right before the router")
         .expect(exit::REFUSED, "can see other paths or headers")
-        .expect(exit::REFUSED, "login authenticates");
+        .expect(exit::REFUSED, "`login` authenticates");
 
     let only_moved = edit(&source, TRANSCODER, &format!("{LOGIN}{TRANSCODER}"));
     assert_eq!(pay_without_token(&only_moved).await, (200, 1));

@@ -240,7 +240,8 @@ fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
         resolved::Store::Unnamed => return Ok(()),
         resolved::Store::Redis(_) => "--redis HOST:PORT, and its login with --password-file",
         resolved::Store::Database(_) => {
-            "--redis HOST:PORT, or --store-service with the address of `serve-store --store`"
+            "--store-service with the address of `serve-store --store`. With --redis HOST:PORT instead, the records stay \
+             behind, so retries of earlier requests run again"
         }
     };
     Err(Failure::usage(format!(

@@ -113,8 +113,9 @@ impl Last {
         let unusable = |InputError(why)| {
             Failure::usage(format!(
                 "envoy.output: {why}\n  -> `protect` checks for unsafe changes by comparing with this file, so it only \
-                 replaces an Envoy configuration that has the filter. Restore the file that Envoy runs with, or set \
-                 envoy.output to another file"
+                 replaces an Envoy configuration that has the filter. Restore the file that Envoy runs with. Set \
+                 envoy.output to another file only if no Envoy has enforced these settings, because `protect` then can't \
+                 notice a change that lets retries run again"
             ))
         };
         let file = File::read(path).map_err(unusable)?;

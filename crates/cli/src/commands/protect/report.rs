@@ -19,8 +19,8 @@ use crate::output::Output;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const NO_LIMIT: &str = "the store has no size limit, so one caller can fill its disk. To prevent that, add \
-    `store_limit: 10GiB`, with a size that fits your disk, to the section `envoy`. That is the line that `init \
-    --rate` writes";
+    `store_limit: 10GiB`, with a size that fits your disk, to the section `envoy`. With --rate, `init` would have \
+    written that line";
 
 pub struct Report<'a> {
     pub section: &'a EnvoySection,

@@ -68,7 +68,8 @@ impl Target {
         let Some((store, listen)) = last.store().and_then(|store| Some((store, store.service?)))
         else {
             return Err(Failure::usage(format!(
-                "{name} doesn't name the store: run `idempotency protect`, or give --listen and --store"
+                "{name} doesn't name the store: run `idempotency protect`, or give --listen, --store and --key-prefix {}",
+                shlex::try_quote(&redis.key_prefix).unwrap_or_default()
             )));
         };
 
@@ -103,7 +104,8 @@ fn read_named(path: &Path, output: &Output) -> Result<LastOutput, Failure> {
     let file = ConfigFile::parse(file, None)?;
     if file.plugin.is_bare {
         return Err(Failure::usage(format!(
-            "--config: {} has no section `envoy`: give --listen and --store in its place",
+            "--config: {} has no section `envoy`: give --listen and --store in its place, and --key-prefix if the \
+             file has a key_prefix",
             path.display()
         )));
     }

@@ -15,12 +15,11 @@ use crate::output::{ERROR, GOOD, Output, STRONG};
 use crate::running::envoy::RunningEnvoy;
 
 /// It is no condition of a pass, because the metrics don't show whether the service has restarted.
-const RESTART_ADVICE: &str = "A restart of your service can block payments. If your service hasn't \
-    restarted while in shadow mode, restart it once while clients are paying and retrying, and then run \
-    this check again. docs/operate/restart.md explains how to restart it. With a sidecar, that \
-    restart also erases the counters, so a second check would prove nothing. Keep this verdict instead, and \
-    rehearse the restart outside production with `mode: enforce`. Afterwards, `idempotency list --state \
-    failed` must show no record.";
+const RESTART_ADVICE: &str = "A restart of your service can block payments, so try one if there was none \
+    in shadow mode. docs/operate/restart.md explains how to restart your service.\n  \
+    - With a proxy of its own, restart it while clients are paying and retrying, and run this check again.\n  \
+    - With a sidecar, that restart would erase the counters. So restart it outside production, under load and \
+    with `mode: enforce`. Afterwards, `idempotency list --state failed` must show no record.";
 const UNKNOWN: &str = "unknown";
 
 /// Say whether the rules in shadow mode are safe to enforce.

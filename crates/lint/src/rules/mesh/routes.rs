@@ -314,12 +314,12 @@ impl<'m> Walk<'_, 'm> {
             let (cause, advice) = if written.is_empty() {
                 (
                     "has no hostnames, so it also routes",
-                    "give it the hosts of the rules as hostnames, or remove those",
+                    "give it the hosts of the rules as hostnames, or let the rules cover all hosts",
                 )
             } else {
                 (
                     "also routes",
-                    "add it to the hosts of the rules, or remove those",
+                    "add it to the hosts of the rules, or let the rules cover all hosts",
                 )
             };
             return report.warn(

@@ -25,7 +25,7 @@
   remedy: --vouch-for 'rule:payments'
   given: { cluster: *subsets, rule: "on_unknown: release", root: "# validate --allow on_unknown" }
   then: { flags: "--redis 127.0.0.1:6379 --vouch-for rule:payments" }
-  remains: [a retry runs it again]
+  remains: [a retry runs again]
   is_inline: true
 - says: state is not known to work the same
   remedy: --vouch-for 'state'
