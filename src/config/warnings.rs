@@ -295,8 +295,8 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
         problems.warn(
             at,
             "a 4xx is kept for all callers: a client that guesses a key and is refused leaves that refusal to the real request. \
-             Keep only 2xx in replay_statuses, and add the statuses with which your service refuses a request to \
-             release_statuses",
+             Keep only 2xx in replay_statuses, and add the statuses with which your service refuses a request without \
+             any effect to release_statuses. Any other 4xx then blocks its key",
         );
     }
 

@@ -188,11 +188,16 @@ pub fn provide_claims(
         return Ok(());
     };
 
+    let needs_issuer = providers.len() > 1 && config.active_rules().any(has_claims_without_issuer);
+
     if let Some(provided) = provided_keys.first() {
-        let message = format!(
+        let mut message = format!(
             "jwt_authn stores the claims under the metadata key {provided}, but a rule's scope reads them from {key}. \
              Set metadata_key: {provided} in that scope"
         );
+        if needs_issuer {
+            message += &format!(". Also, {}", advice_to_add_issuer(provided));
+        }
         return Err(Diagnostic::at(first_provider.span_at(&[PAYLOAD]).line, message).into());
     }
 
@@ -209,12 +214,8 @@ pub fn provide_claims(
         return Err(Diagnostic::at(line, message).into());
     }
 
-    if providers.len() > 1 && config.active_rules().any(has_claims_without_issuer) {
-        let message = format!(
-            "jwt_authn has several providers, so two different callers may have the same value in a claim. To tell \
-             them apart, add {{ jwt_claim: iss, metadata_key: {key} }} to the scope"
-        );
-        return Err(Diagnostic::at(first_provider.line, message).into());
+    if needs_issuer {
+        return Err(Diagnostic::at(first_provider.line, advice_to_add_issuer(key)).into());
     }
 
     for (index, filter) in filters.iter().enumerate() {
@@ -232,6 +233,13 @@ pub fn provide_claims(
     }
 
     Ok(())
+}
+
+fn advice_to_add_issuer(metadata_key: &str) -> String {
+    format!(
+        "jwt_authn has several providers, so two different callers may have the same value in a claim. To tell \
+         them apart, add {{ jwt_claim: iss, metadata_key: {metadata_key} }} to the scope"
+    )
 }
 
 /// Whether the rule's scope reads JWT claims, but not `iss`.

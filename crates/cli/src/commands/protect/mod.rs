@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use envoy_config::snippet::Entries;
 use idempotency_insert::{AdminSettings, Inserted, Insertion};
 use idempotency_lint::allowed_by_comments;
-use idempotency_manifest::File;
+use idempotency_manifest::{File, Node};
 use idempotency_options::{Completed, ConfigFile, EnvoySection};
 
 use self::comparison::{check_unnamed_store, compare};
@@ -128,17 +128,33 @@ fn no_section(settings: &ConfigFile) -> Failure {
             "{name} doesn't contain the filter's settings. Specify idempotency.yaml, which `idempotency init --envoy \
              FILE` writes"
         )
-    } else if settings.run.is_some() {
+    } else if let Some(run) = settings.plugin.run() {
         format!(
-            "{name} has the section `run`, so it is for `idempotency run`. To use your own Envoy, replace that section \
-             with `envoy: {{ file: envoy.yaml, store: URL }}`. Name the same store, and keep the rest of the file, so that \
-             retries still find their records"
+            "{name} has the section `run`, so it is for `idempotency run`. {}",
+            advice_to_leave_run(run)
         )
     } else {
         format!(
             "{name} has no section `envoy`: add `envoy: {{ file: envoy.yaml, store: URL }}`, as in docs/reference/envoy.md"
         )
     })
+}
+
+/// Says how settings with this section `run` get into the user's own Envoy, and keep their records.
+fn advice_to_leave_run(run: &Node) -> &'static str {
+    let is_on_sqlite = run
+        .text_field("store")
+        .is_some_and(|store| !store.contains("://"));
+
+    if is_on_sqlite {
+        "`protect` can't use its SQLite file. To keep those records with your own Envoy, use `serve-store --store FILE` \
+         and `envoy-snippet --into FILE --store-service ADDRESS`. With another store, retries of earlier requests run \
+         again. Your Envoy's file must then do what the other settings of `run` did, such as forward_key_as"
+    } else {
+        "To use your own Envoy, replace that section with `envoy: { file: envoy.yaml, store: URL }`. Name the same \
+         store, and keep the rest of the file, so that retries still find their records. Your Envoy's file must then \
+         do what the other settings of `run` did, such as forward_key_as"
+    }
 }
 
 fn add_filter(

@@ -65,6 +65,12 @@
     scope: *claim
     filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { payload_in_metadata: own } } } }"
   then: { scope: "scope: [{ jwt_claim: sub, metadata_key: own }]" }
+- says: jwt_authn stores the claims under the metadata key own
+  remedy: "add { jwt_claim: iss, metadata_key: own } to the scope"
+  given:
+    scope: *claim
+    filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { a: { payload_in_metadata: own }, b: { payload_in_metadata: own } } } }"
+  then: { scope: "scope: [{ jwt_claim: sub, metadata_key: own }, { jwt_claim: iss, metadata_key: own }]" }
 - says: header_in_metadata already uses the metadata key jwt
   remedy: Give the rule's scope another metadata_key
   given:
