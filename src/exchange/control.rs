@@ -24,16 +24,19 @@ impl ControlGuard {
         self.header.is_some()
     }
 
-    /// Extends `needs` so that the exchange sees the response's head, and then its trailers, while
+    /// Extends `interest` so that the exchange sees the response's head, and then its trailers, while
     /// they may have the control header.
-    pub const fn widen(&self, mut needs: EventInterest) -> EventInterest {
-        if self.is_waiting() && !self.has_seen_head && matches!(needs.response_head, Head::Unseen) {
-            needs.response_head = Head::Arrival;
+    pub const fn widen(&self, mut interest: EventInterest) -> EventInterest {
+        if self.is_waiting()
+            && !self.has_seen_head
+            && matches!(interest.response_head, Head::Unseen)
+        {
+            interest.response_head = Head::Arrival;
         }
-        if self.is_waiting() && self.has_seen_head && matches!(needs.response, Body::Unseen) {
-            needs.response = Body::Frames;
+        if self.is_waiting() && self.has_seen_head && matches!(interest.response, Body::Unseen) {
+            interest.response = Body::Frames;
         }
-        needs
+        interest
     }
 
     /// Removes the control header from the request or response that `event` carries. Runs before

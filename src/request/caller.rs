@@ -12,7 +12,7 @@ use super::scope::{ScopeKind, ScopeValues};
 pub struct Caller {
     number: u64,
     /// Ignored in comparisons, because no store keeps it.
-    reach: ScopeKind,
+    scope_kind: ScopeKind,
 }
 
 impl Caller {
@@ -23,7 +23,7 @@ impl Caller {
     pub const fn from_scope(scope: &ScopeValues) -> Self {
         Self {
             number: scope.caller(),
-            reach: scope.kind(),
+            scope_kind: scope.kind(),
         }
     }
 
@@ -32,7 +32,7 @@ impl Caller {
     pub const fn from_number(number: u64) -> Self {
         Self {
             number,
-            reach: ScopeKind::Caller,
+            scope_kind: ScopeKind::Caller,
         }
     }
 
@@ -42,7 +42,7 @@ impl Caller {
     }
 
     pub(crate) const fn scope_kind(self) -> ScopeKind {
-        self.reach
+        self.scope_kind
     }
 }
 

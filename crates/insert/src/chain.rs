@@ -25,7 +25,10 @@ const OTHER_METADATA: [&str; 2] = ["header_in_metadata", "failed_status_in_metad
 /// authenticate, and those in front still see the client's connection. Only transcoders stay behind
 /// it, rate and bandwidth limits if no rule is detached, and the rate limits that the user vouches
 /// for.
-pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<usize, Diagnostic> {
+pub fn choose_index(
+    manager: ConnectionManager<'_>,
+    inputs: Inputs<'_>,
+) -> Result<usize, Diagnostic> {
     let config = inputs.config;
     let filters = manager.http_filters();
     let before_router = match filters.split_last() {
@@ -51,10 +54,10 @@ pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<us
             filter.is_transcoder() || (is_inline && is_limit(filter)) || is_vouched_limit(filter)
         })
         .count();
-    let position = before_router.len() - filters_behind;
+    let filter_index = before_router.len() - filters_behind;
 
-    let site = FilterPosition::planned(inputs.manifest, manager, position, config);
-    if let Some(transcoder) = site
+    let position = FilterPosition::planned(inputs.manifest, manager, filter_index, config);
+    if let Some(transcoder) = position
         .in_front()
         .into_iter()
         .find(|filter| filter.is_transcoder())
@@ -66,11 +69,11 @@ pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<us
 
         return Err(Diagnostic::at(
             transcoder.span().line,
-            site.advise_move(message, transcoder, MoveTo::BeforeRouter),
+            position.advise_move(message, transcoder, MoveTo::BeforeRouter),
         ));
     }
 
-    Ok(position)
+    Ok(filter_index)
 }
 
 fn is_limit(filter: &HttpFilter<'_>) -> bool {
@@ -90,11 +93,11 @@ pub struct Detached {
     pub carriers: Vec<String>,
 }
 
-/// Inserts the filter's entries at `position`, and around them those that detached requests need.
+/// Inserts the filter's entries at `filter_index`, and around them those that detached requests need.
 /// All skip the same requests, whose list has this anchor.
 pub fn insert(
     manager: &mut Part,
-    position: usize,
+    filter_index: usize,
     filter: Entries<'_>,
     detached: Option<&Detached>,
     (anchor, uncovered): (String, Uncovered),
@@ -123,7 +126,7 @@ pub fn insert(
     }
 
     for entry in parse_linked_items(&entries)?.into_iter().rev() {
-        manager.insert(FILTERS, position, entry);
+        manager.insert(FILTERS, filter_index, entry);
     }
     Ok(())
 }

@@ -66,16 +66,16 @@ pub struct Inputs<'m> {
 
 impl<'m> Detachment<'m> {
     /// Returns `None` if no rule uses an execution listener.
-    pub fn decide(inputs: Inputs<'m>, site: FilterPosition<'m>) -> Option<Self> {
+    pub fn decide(inputs: Inputs<'m>, position: FilterPosition<'m>) -> Option<Self> {
         inputs.config.rules_through_listener().next()?;
 
-        let manager = site.manager;
+        let manager = position.manager;
         let mut hop = Hop {
             manifest: inputs.manifest,
             main: Some(manager),
             execution: manager,
-            filters_in_front: site.in_front(),
-            filters_behind: site.behind(),
+            filters_in_front: position.in_front(),
+            filters_behind: position.behind(),
             routing: Routing::pinned_behind(manager),
         };
         if !can_pin(inputs, &hop) {

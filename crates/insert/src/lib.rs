@@ -200,9 +200,10 @@ fn report_fallbacks(
     let mut used_vouches = Vec::new();
 
     for manager in managers {
-        let position = chain::position(*manager, inputs)?;
-        let site = FilterPosition::planned(inputs.manifest, *manager, position, inputs.config);
-        if let Some(detachment) = Detachment::decide(inputs, site) {
+        let filter_index = chain::choose_index(*manager, inputs)?;
+        let position =
+            FilterPosition::planned(inputs.manifest, *manager, filter_index, inputs.config);
+        if let Some(detachment) = Detachment::decide(inputs, position) {
             fallbacks.extend(detachment.fallbacks);
             used_vouches.extend(detachment.used_vouches);
         }

@@ -34,7 +34,7 @@ pub struct Protector<'a> {
 struct Adapted<'m> {
     manager: ConnectionManager<'m>,
     /// The filter's index in `http_filters`.
-    position: usize,
+    filter_index: usize,
     /// Whether one of its routes names a rule.
     names_rule: bool,
     detached: Option<(ListenerIndex, Detached)>,
@@ -64,7 +64,9 @@ impl Protector<'_> {
 
     fn insert_filters(&self, adapted: Adapted<'_>, root: &mut Part) -> Result<(), Error> {
         let Adapted {
-            manager, position, ..
+            manager,
+            filter_index,
+            ..
         } = adapted;
         let (listener, detached) = adapted.detached.unzip();
         let detached = detached.as_ref();
@@ -78,7 +80,12 @@ impl Protector<'_> {
 
         let uncovered = skipping::uncovered(
             self.inputs,
-            FilterPosition::planned(self.inputs.manifest, manager, position, self.inputs.config),
+            FilterPosition::planned(
+                self.inputs.manifest,
+                manager,
+                filter_index,
+                self.inputs.config,
+            ),
             adapted.names_rule,
             filter.skips_uncovered,
         );
@@ -88,7 +95,7 @@ impl Protector<'_> {
         let part = require_editable(root.find_mut(manager.path()), manager.span())?;
         let carriers = detached.map_or(&[][..], |detached| &detached.carriers);
         skipping::remove_own_headers(part, carriers)?;
-        chain::insert(part, position, filter, detached, (anchor, uncovered))
+        chain::insert(part, filter_index, filter, detached, (anchor, uncovered))
     }
 
     /// Adapts one connection manager to the filter.
@@ -100,11 +107,11 @@ impl Protector<'_> {
         let manifest = self.inputs.manifest;
         let config = self.inputs.config;
 
-        let position = chain::position(manager, self.inputs)?;
-        let site = FilterPosition::planned(manifest, manager, position, config);
-        let detachment = Detachment::decide(self.inputs, site);
+        let filter_index = chain::choose_index(manager, self.inputs)?;
+        let position = FilterPosition::planned(manifest, manager, filter_index, config);
+        let detachment = Detachment::decide(self.inputs, position);
         let guarded = Guarded::decide(self.inputs, detachment.as_ref());
-        let planner = Planner::new(site, detachment.as_ref(), &guarded);
+        let planner = Planner::new(position, detachment.as_ref(), &guarded);
         let names_rule = skipping::names_rule(self.inputs, manager);
         let routes = Routes::new(&planner, config);
 
@@ -128,7 +135,7 @@ impl Protector<'_> {
         advice::warn_of_listener(manifest, manager, &mut self.notices.warnings);
         Ok(Adapted {
             manager,
-            position,
+            filter_index,
             names_rule,
             detached,
         })

@@ -153,7 +153,7 @@ pub struct Planner<'m> {
 
 impl<'m> Planner<'m> {
     pub fn new(
-        site: FilterPosition<'m>,
+        position: FilterPosition<'m>,
         detachment: Option<&'m Detachment<'m>>,
         guarded: &'m Guarded,
     ) -> Self {
@@ -162,8 +162,8 @@ impl<'m> Planner<'m> {
             manager,
             config,
             ..
-        } = site;
-        let may_hide_target = Effects::in_front(site)
+        } = position;
+        let may_hide_target = Effects::in_front(position)
             .iter()
             .any(Effects::may_keep_route_of_changed_target);
 
@@ -172,10 +172,10 @@ impl<'m> Planner<'m> {
             manager,
             config,
             rules: RuleSet::new(config),
-            header_sources: site.retry_header_sources(),
+            header_sources: position.retry_header_sources(),
             is_rerouted: may_hide_target
                 || detachment.is_some_and(|detachment| detachment.hop.may_change_target())
-                || site.behind().iter().any(|filter| filter.may_reroute()),
+                || position.behind().iter().any(|filter| filter.may_reroute()),
             detachment,
             guarded,
         }

@@ -13,13 +13,13 @@ use crate::detachment::Inputs;
 /// `trusts_unseen_routes`, the user says so of the routes that are not in the file.
 pub fn uncovered(
     inputs: Inputs<'_>,
-    site: FilterPosition<'_>,
+    position: FilterPosition<'_>,
     names_rule: bool,
     trusts_unseen_routes: bool,
 ) -> Uncovered {
-    let knows_routes = has_all_routes(site.manager) || trusts_unseen_routes;
+    let knows_routes = has_all_routes(position.manager) || trusts_unseen_routes;
 
-    if knows_routes && !names_rule && !may_hide_redirect(inputs, site) {
+    if knows_routes && !names_rule && !may_hide_redirect(inputs, position) {
         Uncovered::by_method_and_path(inputs.config)
     } else {
         Uncovered::BY_METHOD
@@ -62,9 +62,9 @@ pub fn names_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
 }
 
 /// Whether a route may redirect a request internally without the matcher's knowledge.
-fn may_hide_redirect(inputs: Inputs<'_>, site: FilterPosition<'_>) -> bool {
-    let manager = site.manager;
-    let may_lack_header = Effects::on_redirect_header(site) != Change::No;
+fn may_hide_redirect(inputs: Inputs<'_>, position: FilterPosition<'_>) -> bool {
+    let manager = position.manager;
+    let may_lack_header = Effects::on_redirect_header(position) != Change::No;
 
     let redirects = |visited: &VisitedRoute<'_, '_>| {
         let action = visited.route().action();

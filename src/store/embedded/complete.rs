@@ -28,7 +28,7 @@ const SEAT_TTL: Duration = Duration::from_secs(10);
 
 /// The arguments of a completion.
 struct Completion<'a> {
-    place: RecordLocation,
+    location: RecordLocation,
     claim: &'a ClaimRef,
     decoded: StoredResponse<'a>,
     record_ttl: Duration,
@@ -68,14 +68,17 @@ enum Measure {
 /// claims can't find it.
 fn placeholder_entry(completion: &Completion<'_>, seat: &Seat, reserved_bytes: u32) -> BucketEntry {
     let Completion {
-        place, claim, now, ..
+        location,
+        claim,
+        now,
+        ..
     } = *completion;
 
     BucketEntry {
         tag: *claim.owner.bytes(),
         slot: seat.slot,
         fingerprint_version: FINGERPRINT_VERSION,
-        caller: place.caller,
+        caller: location.caller,
         reserved_bytes,
         record: Record {
             fingerprint: claim.fingerprint,
@@ -100,14 +103,14 @@ impl<C: Cas> SharedDataStore<C> {
     ) -> Result<WriteReply, StoreError> {
         let response: &[u8] = &inflated(response).map_err(|_| StoreError::Unreadable)?;
         let decoded = StoredResponse::decode(response).map_err(|_| StoreError::Unreadable)?;
-        let place = self.place_of(&claim.key);
+        let location = self.place_of(&claim.key);
 
         let has_only_status =
             decoded.body.is_none() && decoded.headers.is_empty() && decoded.origin.is_none();
         let draft = if has_only_status {
             None
         } else {
-            BodyDraft::new(place.tag, claim.owner, response)
+            BodyDraft::new(location.tag, claim.owner, response)
         };
         if let Some(draft) = &draft {
             // The typical size is a maximum that decays by 1/64 with each response, because
@@ -123,7 +126,7 @@ impl<C: Cas> SharedDataStore<C> {
             tried: Measure::Nothing,
         };
         let completion = Completion {
-            place,
+            location,
             claim,
             decoded,
             record_ttl,
@@ -133,7 +136,7 @@ impl<C: Cas> SharedDataStore<C> {
 
         // Clear a body that was written but never published.
         if let Some(WrittenBody { slot, mark }) = progress.written {
-            self.clear_slot(place.bucket, slot, mark);
+            self.clear_slot(location.bucket, slot, mark);
         }
         outcome
     }
@@ -148,7 +151,7 @@ impl<C: Cas> SharedDataStore<C> {
         progress: &mut Progress,
     ) -> Result<WriteReply, StoreError> {
         let Completion {
-            place,
+            location,
             claim,
             record_ttl,
             now,
@@ -159,12 +162,12 @@ impl<C: Cas> SharedDataStore<C> {
             // Read the slot before checking ownership in the bucket: see the parent module.
             let slot = self.remembered_slot(&claim.owner);
             let seen = match &progress.draft {
-                Some(_) => load(&self.cas, self.names.slot(place.bucket, slot))?.seen(),
+                Some(_) => load(&self.cas, self.names.slot(location.bucket, slot))?.seen(),
                 None => Seen::Absent,
             };
 
-            let mut loaded = self.load_bucket(place.bucket)?;
-            let found = find(&loaded.bucket, place, *now)?;
+            let mut loaded = self.load_bucket(location.bucket)?;
+            let found = find(&loaded.bucket, location, *now)?;
             let record = found.as_ref().map(|entry| &entry.record);
             match decide_write(record, &claim.owner, WriteKind::Complete, *now) {
                 WriteDecision::Apply => {}
@@ -179,8 +182,8 @@ impl<C: Cas> SharedDataStore<C> {
                 WriteDecision::Stale => return Ok(WriteReply::Stale),
             }
 
-            self.drop_expired(place.bucket, &mut loaded, *now);
-            let seat = self.find_or_make_seat(place, &mut loaded.bucket, &claim.owner)?;
+            self.drop_expired(location.bucket, &mut loaded, *now);
+            let seat = self.find_or_make_seat(location, &mut loaded.bucket, &claim.owner)?;
 
             let kept = if let Some(draft) = &mut progress.draft {
                 if seat.reserved_bytes < draft.size() {
@@ -206,7 +209,7 @@ impl<C: Cas> SharedDataStore<C> {
 
             let record = found.map(|entry| entry.record);
             let record = completed(record, claim, kept, *record_ttl, *now);
-            if !self.publish(place, loaded, &seat, record, *now)? {
+            if !self.publish(location, loaded, &seat, record, *now)? {
                 continue;
             }
 
@@ -232,7 +235,7 @@ impl<C: Cas> SharedDataStore<C> {
         draft: &mut BodyDraft,
         written: &mut Option<WrittenBody>,
     ) -> Result<Option<ResponseRef>, StoreError> {
-        let bucket = completion.place.bucket;
+        let bucket = completion.location.bucket;
         let generation = loaded.bucket.next_version();
         let (value, mark) = draft.stamp(generation);
         let name = self.names.slot(bucket, slot);
@@ -263,7 +266,7 @@ impl<C: Cas> SharedDataStore<C> {
         seat: &Seat,
         progress: &mut Progress,
     ) -> Result<(), StoreError> {
-        let Completion { place, now, .. } = completion;
+        let Completion { location, now, .. } = completion;
         let reserved_bytes = progress.draft.as_ref().map_or(0, BodyDraft::size);
 
         let entry = loaded
@@ -281,25 +284,26 @@ impl<C: Cas> SharedDataStore<C> {
         let granted = if loaded.bucket.held_bytes() <= u64::from(loaded.bucket.granted) {
             Ok(())
         } else {
-            self.request_grant(place, &mut loaded.bucket)
+            self.request_grant(location, &mut loaded.bucket)
         };
         let Err(missing) = granted else {
             // A conflict needs no handling, since the caller reads the bucket again anyway.
-            self.swap_and_count_evictions(place.bucket, &mut loaded, seat)?;
+            self.swap_and_count_evictions(location.bucket, &mut loaded, seat)?;
             return Ok(());
         };
 
         // The group is out of space. Each call takes the next measure: sweep, evict, shorten.
         let may_fit = u64::from(reserved_bytes) <= self.group_budget;
-        if may_fit && progress.tried < Measure::Sweep && self.take_sweep_turn(place.bucket, *now) {
+        if may_fit && progress.tried < Measure::Sweep && self.take_sweep_turn(location.bucket, *now)
+        {
             progress.tried = Measure::Sweep;
-            self.sweep(place.bucket, *now, None);
+            self.sweep(location.bucket, *now, None);
         } else if may_fit
             && progress.tried < Measure::Eviction
             && self.when_full == WhenFull::EvictCompleted
         {
             progress.tried = Measure::Eviction;
-            self.sweep(place.bucket, *now, Some(missing));
+            self.sweep(location.bucket, *now, Some(missing));
         } else {
             progress.shorten(completion);
         }
@@ -323,7 +327,7 @@ impl Progress {
             && let Some(bytes) = ResponseEncoder::tombstone(completion.decoded.status, fields)
             && bytes.len() <= MAX_TOMBSTONE_BYTES
         {
-            let draft = BodyDraft::new(completion.place.tag, completion.claim.owner, &bytes);
+            let draft = BodyDraft::new(completion.location.tag, completion.claim.owner, &bytes);
             self.draft = draft.filter(|draft| (draft.size() as usize) < previous_bytes);
         }
     }

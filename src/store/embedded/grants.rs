@@ -36,7 +36,7 @@ impl<C: Cas> SharedDataStore<C> {
     /// `bucket`. A ledger error counts as a lack of space, so the response is kept as a tombstone.
     pub(super) fn request_grant(
         &mut self,
-        place: &RecordLocation,
+        location: &RecordLocation,
         bucket: &mut Bucket,
     ) -> Result<(), Shortfall> {
         const DENIED: Shortfall = Shortfall {
@@ -44,8 +44,8 @@ impl<C: Cas> SharedDataStore<C> {
             over_share: None,
         };
 
-        let group = self.geometry.group_of(place.bucket);
-        let position = self.geometry.position_of(place.bucket);
+        let group = self.geometry.group_of(location.bucket);
+        let position = self.geometry.position_of(location.bucket);
         let wanted = Account {
             granted: u32::try_from(bucket.held_bytes()).map_err(|_| DENIED)?,
             ..bucket.account()
@@ -53,7 +53,7 @@ impl<C: Cas> SharedDataStore<C> {
 
         for _ in 0..MAX_TRIES {
             let (mut ledger, seen) = self.load_ledger(group).map_err(|_| DENIED)?;
-            let granted = ledger.grant(position, wanted, self.group_budget, place.caller)?;
+            let granted = ledger.grant(position, wanted, self.group_budget, location.caller)?;
             if self.swap_ledger(group, seen, &ledger).map_err(|_| DENIED)? {
                 bucket.granted = granted;
                 return Ok(());

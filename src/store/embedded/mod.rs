@@ -182,19 +182,19 @@ fn slot_cache_index(owner: &Owner) -> usize {
 
 impl<C: Cas> Store for SharedDataStore<C> {
     fn claim(&mut self, claim: &Claim, now: Timestamp) -> Result<ClaimReply, StoreError> {
-        let place = self.place_of(&claim.key);
+        let location = self.place_of(&claim.key);
         let terms = &claim.terms;
         // The completed entry whose body was missing at the last reading.
         let mut without_body = None;
 
         for _ in 0..MAX_TRIES {
-            let loaded = self.load_bucket(place.bucket)?;
-            let found = find(&loaded.bucket, &place, now)?;
+            let loaded = self.load_bucket(location.bucket)?;
+            let found = find(&loaded.bucket, &location, now)?;
             let decision = decide_claim(found.as_ref().map(|entry| &entry.record), terms, now);
 
             match (decision, found) {
                 (ClaimDecision::Take { attempt }, _) => {
-                    if self.put(&place, loaded, in_flight(terms, attempt, now), now)? {
+                    if self.put(&location, loaded, in_flight(terms, attempt, now), now)? {
                         return Ok(ClaimReply::Claimed { attempt });
                     }
                 }
@@ -223,7 +223,7 @@ impl<C: Cas> Store for SharedDataStore<C> {
                     });
                 }
                 (ClaimDecision::Completed, Some(entry)) => {
-                    let response = match self.read_response(&place, &entry)? {
+                    let response = match self.read_response(&location, &entry)? {
                         Some(response) => response,
                         // Another worker may have emptied the slot and be about to change the
                         // entry, so read again. If the entry stays the same, its body is lost.
@@ -282,11 +282,11 @@ impl<C: Cas> SharedDataStore<C> {
         write: &Write,
         now: Timestamp,
     ) -> Result<WriteReply, StoreError> {
-        let place = self.place_of(&claim.key);
+        let location = self.place_of(&claim.key);
 
         for _ in 0..MAX_TRIES {
-            let mut loaded = self.load_bucket(place.bucket)?;
-            let found = find(&loaded.bucket, &place, now)?;
+            let mut loaded = self.load_bucket(location.bucket)?;
+            let found = find(&loaded.bucket, &location, now)?;
             let record = found.as_ref().map(|entry| &entry.record);
             match decide_write(record, &claim.owner, write.kind(), now) {
                 WriteDecision::Apply => {}
@@ -302,8 +302,8 @@ impl<C: Cas> SharedDataStore<C> {
             }
 
             let swapped = match changed(found.map(|entry| entry.record), claim, write, now) {
-                Some(record) => self.put(&place, loaded, record, now)?,
-                None => self.remove(&place, loaded, now)?,
+                Some(record) => self.put(&location, loaded, record, now)?,
+                None => self.remove(&location, loaded, now)?,
             };
             if swapped {
                 return Ok(WriteReply::Applied);

@@ -84,36 +84,36 @@ impl<C: Cas> SharedDataStore<C> {
     /// Inserts or replaces a record; `false` on a swap conflict.
     pub(super) fn put(
         &mut self,
-        place: &RecordLocation,
+        location: &RecordLocation,
         mut loaded: LoadedBucket,
         record: Record<ResponseRef>,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
-        self.drop_expired(place.bucket, &mut loaded, now);
-        let seat = self.find_or_make_seat(place, &mut loaded.bucket, &record.owner)?;
-        self.publish(place, loaded, &seat, record, now)
+        self.drop_expired(location.bucket, &mut loaded, now);
+        let seat = self.find_or_make_seat(location, &mut loaded.bucket, &record.owner)?;
+        self.publish(location, loaded, &seat, record, now)
     }
 
     /// Removes a record; `false` on a swap conflict.
     pub(super) fn remove(
         &mut self,
-        place: &RecordLocation,
+        location: &RecordLocation,
         mut loaded: LoadedBucket,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
-        self.drop_expired(place.bucket, &mut loaded, now);
-        if let Some((at, entry)) = loaded.bucket.find(&place.tag) {
+        self.drop_expired(location.bucket, &mut loaded, now);
+        if let Some((at, entry)) = loaded.bucket.find(&location.tag) {
             loaded.leftovers.push(entry.slot);
             loaded.bucket.remove(at);
         }
 
-        self.swap_bucket(place.bucket, &mut loaded)
+        self.swap_bucket(location.bucket, &mut loaded)
     }
 
     /// Returns the position of the key's entry, or else picks a free one, which may evict a record.
     pub(super) fn find_or_make_seat(
         &mut self,
-        place: &RecordLocation,
+        location: &RecordLocation,
         bucket: &mut Bucket,
         owner: &Owner,
     ) -> Result<Seat, StoreError> {
@@ -124,7 +124,7 @@ impl<C: Cas> SharedDataStore<C> {
                 .find(owner.bytes())
                 .filter(|(_, entry)| entry.record.owner == *owner)
         };
-        if let Some((at, entry)) = bucket.find(&place.tag).or_else(reserved) {
+        if let Some((at, entry)) = bucket.find(&location.tag).or_else(reserved) {
             return Ok(Seat {
                 at,
                 slot: entry.slot,
@@ -133,7 +133,7 @@ impl<C: Cas> SharedDataStore<C> {
             });
         }
 
-        let evicted = self.make_room(place, bucket)?;
+        let evicted = self.make_room(location, bucket)?;
 
         // Start at random, so that workers recreating a lost record rarely pick the same slot.
         let [start, ..] = *owner.bytes();
@@ -152,20 +152,20 @@ impl<C: Cas> SharedDataStore<C> {
     /// evicted records.
     fn make_room(
         &mut self,
-        place: &RecordLocation,
+        location: &RecordLocation,
         bucket: &mut Bucket,
     ) -> Result<u64, StoreError> {
         // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the
         // table.
         let ways = u64::from(self.geometry.ways());
         let free_ways = ways.saturating_sub(bucket.len() as u64);
-        let held_records = bucket.held_by(place.caller);
-        let is_over_share = free_ways > 0 && place.caller.excess(held_records, free_ways) > 0;
+        let held_records = bucket.held_by(location.caller);
+        let is_over_share = free_ways > 0 && location.caller.excess(held_records, free_ways) > 0;
         if free_ways > 0 && !is_over_share {
             return Ok(0);
         }
 
-        let only_of = is_over_share.then_some(place.caller);
+        let only_of = is_over_share.then_some(location.caller);
         let oldest = match self.when_full {
             WhenFull::EvictCompleted => oldest_completed(bucket, only_of),
             WhenFull::Reject => None,
@@ -178,7 +178,7 @@ impl<C: Cas> SharedDataStore<C> {
             });
         };
 
-        self.clear_body(place.bucket, &entry);
+        self.clear_body(location.bucket, &entry);
         bucket.remove(at);
         Ok(1)
     }
@@ -191,7 +191,7 @@ impl<C: Cas> SharedDataStore<C> {
     /// completion.
     pub(super) fn publish(
         &mut self,
-        place: &RecordLocation,
+        location: &RecordLocation,
         mut loaded: LoadedBucket,
         seat: &Seat,
         record: Record<ResponseRef>,
@@ -218,15 +218,15 @@ impl<C: Cas> SharedDataStore<C> {
         }
 
         let entry = BucketEntry {
-            tag: place.tag,
+            tag: location.tag,
             slot: seat.slot,
             fingerprint_version: FINGERPRINT_VERSION,
-            caller: place.caller,
+            caller: location.caller,
             reserved_bytes,
             record,
         };
         loaded.bucket.put(seat.at, &entry);
-        self.swap_and_count_evictions(place.bucket, &mut loaded, seat)
+        self.swap_and_count_evictions(location.bucket, &mut loaded, seat)
     }
 
     /// Swaps a bucket and counts the records that were evicted for the seat. Returns `false` on a
@@ -308,14 +308,14 @@ impl<C: Cas> SharedDataStore<C> {
     /// Returns `None` if the entry's slot doesn't hold its body.
     pub(super) fn read_response(
         &mut self,
-        place: &RecordLocation,
+        location: &RecordLocation,
         entry: &BucketEntry,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let Some(mark) = entry.body_mark() else {
             return status_tombstone(entry).map(Some);
         };
 
-        match load(&self.cas, self.names.slot(place.bucket, entry.slot))? {
+        match load(&self.cas, self.names.slot(location.bucket, entry.slot))? {
             Slot::Present { bytes, .. } => Ok(body::take_response(bytes, &mark)),
             Slot::Absent | Slot::Emptied { .. } => Ok(None),
         }
@@ -362,10 +362,10 @@ impl<C: Cas> SharedDataStore<C> {
 /// is unreadable, because its fingerprint can't be compared.
 pub(super) fn find(
     bucket: &Bucket,
-    place: &RecordLocation,
+    location: &RecordLocation,
     now: Timestamp,
 ) -> Result<Option<BucketEntry>, StoreError> {
-    let Some((_, entry)) = bucket.find(&place.tag) else {
+    let Some((_, entry)) = bucket.find(&location.tag) else {
         return Ok(None);
     };
 

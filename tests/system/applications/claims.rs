@@ -13,19 +13,19 @@ use crate::issuer::Issuer;
 use crate::nginx::Nginx;
 
 /// `caller` is the header that identifies a client.
-pub async fn serves_its_clients(site: &DeployedApp<'_>, caller: (&str, &str)) {
-    a_websocket_echoes(site).await;
-    events_arrive_one_by_one(site).await;
-    an_upload_with_another_boundary_runs_once(site, caller).await;
-    forged_headers_are_replaced(site).await;
-    a_stock_nginx_is_served(site, caller).await;
+pub async fn serves_its_clients(app: &DeployedApp<'_>, caller: (&str, &str)) {
+    a_websocket_echoes(app).await;
+    events_arrive_one_by_one(app).await;
+    an_upload_with_another_boundary_runs_once(app, caller).await;
+    forged_headers_are_replaced(app).await;
+    a_stock_nginx_is_served(app, caller).await;
 }
 
 /// The caller is the subject of a token, so a new token for the same subject gets the replay.
-pub async fn a_payment_runs_once_across_a_refresh(site: &DeployedApp<'_>, issuer: &Issuer) {
-    let (key, before) = (unique_key(), site.application.runs("payments").await);
+pub async fn a_payment_runs_once_across_a_refresh(app: &DeployedApp<'_>, issuer: &Issuer) {
+    let (key, before) = (unique_key(), app.application.runs("payments").await);
     let pay = |bearer: &str| {
-        Answer::to(payment(site.post("/api/payments"), &key).header("authorization", bearer))
+        Answer::to(payment(app.post("/api/payments"), &key).header("authorization", bearer))
     };
     let (token, refreshed) = (issuer.bearer("alice"), issuer.bearer("alice"));
     assert_ne!(token, refreshed);
@@ -38,11 +38,11 @@ pub async fn a_payment_runs_once_across_a_refresh(site: &DeployedApp<'_>, issuer
     let (_, other_signature) = token.rsplit_once('.').unwrap();
     let forged = format!("{claims}.{other_signature}");
     pay(&forged).await.expect(401);
-    assert_eq!(site.application.runs("payments").await, before + 1);
+    assert_eq!(app.application.runs("payments").await, before + 1);
 
     // The same key is new for another caller.
     pay(&issuer.bearer("bob")).await.expect(201);
-    assert_eq!(site.application.runs("payments").await, before + 2);
+    assert_eq!(app.application.runs("payments").await, before + 2);
 }
 
 pub fn payment(post: RequestBuilder, key: &str) -> RequestBuilder {
@@ -51,8 +51,8 @@ pub fn payment(post: RequestBuilder, key: &str) -> RequestBuilder {
         .body(r#"{"amount":5}"#)
 }
 
-async fn a_websocket_echoes(site: &DeployedApp<'_>) {
-    let handshake = site
+async fn a_websocket_echoes(app: &DeployedApp<'_>) {
+    let handshake = app
         .get("/echo")
         .header("connection", "upgrade")
         .header("upgrade", "websocket")
@@ -83,8 +83,8 @@ async fn a_websocket_echoes(site: &DeployedApp<'_>) {
 }
 
 /// The application sends an event only after the client has read the one before.
-async fn events_arrive_one_by_one(site: &DeployedApp<'_>) {
-    let mut stream = site.get("/events").send().await.unwrap();
+async fn events_arrive_one_by_one(app: &DeployedApp<'_>) {
+    let mut stream = app.get("/events").send().await.unwrap();
     for number in 0..3 {
         let mut event = Vec::new();
         while !event.ends_with(b"\n\n") {
@@ -94,20 +94,20 @@ async fn events_arrive_one_by_one(site: &DeployedApp<'_>) {
             String::from_utf8(event).unwrap(),
             format!("data: {number}\n\n")
         );
-        site.application.tick().await;
+        app.application.tick().await;
     }
 
     // The stream ends after its three events.
     assert_eq!(stream.chunk().await.unwrap(), None);
 }
 
-async fn an_upload_with_another_boundary_runs_once(site: &DeployedApp<'_>, caller: (&str, &str)) {
+async fn an_upload_with_another_boundary_runs_once(app: &DeployedApp<'_>, caller: (&str, &str)) {
     // More than nginx allows by default.
     const SIZE: usize = 1_100_000;
-    let (key, before) = (unique_key(), site.application.runs("uploads").await);
+    let (key, before) = (unique_key(), app.application.runs("uploads").await);
     let send = |boundary, byte| {
         Answer::to(upload(
-            site.post("/api/uploads"),
+            app.post("/api/uploads"),
             caller,
             &key,
             boundary,
@@ -120,7 +120,7 @@ async fn an_upload_with_another_boundary_runs_once(site: &DeployedApp<'_>, calle
     // A client chooses a new boundary for each try. Only another file makes it another request.
     assert_eq!(send("the-second", 0xff).await.expect(201).text, first.text);
     send("first", 0xfe).await.expect(422);
-    assert_eq!(site.application.runs("uploads").await, before + 1);
+    assert_eq!(app.application.runs("uploads").await, before + 1);
 }
 
 /// Builds a multipart form with the fields `title` and `file`.
@@ -151,7 +151,7 @@ fn upload(
 }
 
 /// A client sets each header in which a proxy could describe it, and no such value arrives.
-async fn forged_headers_are_replaced(site: &DeployedApp<'_>) {
+async fn forged_headers_are_replaced(app: &DeployedApp<'_>) {
     const FORGED: &str = "203.0.113.7";
     let forwarded = [
         "for",
@@ -175,7 +175,7 @@ async fn forged_headers_are_replaced(site: &DeployedApp<'_>) {
         .map(|name| format!("x-forwarded-{name}"))
         .into_iter()
         .chain(others.map(str::to_owned));
-    let request = names.fold(site.get("/seen"), |request, name| {
+    let request = names.fold(app.get("/seen"), |request, name| {
         request.header(name, FORGED)
     });
     let answer = Answer::to(request).await.expect(200);
@@ -183,7 +183,7 @@ async fn forged_headers_are_replaced(site: &DeployedApp<'_>) {
 
     let (seen, host) = (
         answer.json(),
-        site.nginx.url.strip_prefix("https://").unwrap(),
+        app.nginx.url.strip_prefix("https://").unwrap(),
     );
     assert_eq!(seen["scheme"], "https");
     for (name, value) in [
@@ -213,20 +213,20 @@ async fn forged_headers_are_replaced(site: &DeployedApp<'_>) {
 }
 
 /// An nginx with nothing but `proxy_pass` speaks HTTP/1.0 to `run`.
-async fn a_stock_nginx_is_served(site: &DeployedApp<'_>, caller: (&str, &str)) {
-    let nginx = Nginx::with_only(&format!("proxy_pass http://{}", site.port.addr())).await;
-    let seen = Answer::to(site.client.get(format!("{}/seen", nginx.url)))
+async fn a_stock_nginx_is_served(app: &DeployedApp<'_>, caller: (&str, &str)) {
+    let nginx = Nginx::with_only(&format!("proxy_pass http://{}", app.port.addr())).await;
+    let seen = Answer::to(app.client.get(format!("{}/seen", nginx.url)))
         .await
         .expect(200);
     assert_eq!(seen.json()["scheme"], "http");
 
-    let (key, before) = (unique_key(), site.application.runs("uploads").await);
+    let (key, before) = (unique_key(), app.application.runs("uploads").await);
     for boundary in ["first", "second"] {
-        let post = site.client.post(format!("{}/api/uploads", nginx.url));
+        let post = app.client.post(format!("{}/api/uploads", nginx.url));
         let answer = Answer::to(upload(post, caller, &key, boundary, b"scan"))
             .await
             .expect(201);
         assert_eq!(answer.json(), json!({"title": "receipt", "size": 4}));
     }
-    assert_eq!(site.application.runs("uploads").await, before + 1);
+    assert_eq!(app.application.runs("uploads").await, before + 1);
 }

@@ -42,40 +42,40 @@ async fn express_works_with_a_jwks_url() {
 #[tokio::test]
 async fn django_works_with_its_admin_login_and_sessions() {
     let django = Application::django().await;
-    let site = DeployedApp::start(
+    let app = DeployedApp::start(
         &django,
         &[["--scope", "cookie:sessionid"], UPLOADS].concat(),
     )
     .await;
 
-    let alice = Session::log_in(&site, "alice").await;
-    let bob = Session::log_in(&site, "bob").await;
+    let alice = Session::log_in(&app, "alice").await;
+    let bob = Session::log_in(&app, "bob").await;
 
-    assert_the_session_is_the_caller(&site, &django, &alice, &bob).await;
-    serves_its_clients(&site, ("cookie", &alice.cookies)).await;
+    assert_the_session_is_the_caller(&app, &django, &alice, &bob).await;
+    serves_its_clients(&app, ("cookie", &alice.cookies)).await;
 }
 
 async fn assert_the_session_is_the_caller(
-    site: &DeployedApp<'_>,
+    app: &DeployedApp<'_>,
     django: &Application,
     alice: &Session,
     bob: &Session,
 ) {
     let key = unique_key();
 
-    let first = alice.check_out(site, &key, "theme=light").await;
+    let first = alice.check_out(app, &key, "theme=light").await;
     assert_eq!(first.json()["user"], "alice");
 
     // Another cookie beside the session's doesn't make another caller.
     assert_eq!(
-        alice.check_out(site, &key, "theme=dark").await.text,
+        alice.check_out(app, &key, "theme=dark").await.text,
         first.text
     );
     assert_eq!(django.runs("payments").await, 1);
 
     // Bob's session is another caller, for whom the same key is new.
     assert_eq!(
-        bob.check_out(site, &key, "theme=light").await.json()["user"],
+        bob.check_out(app, &key, "theme=light").await.json()["user"],
         "bob"
     );
     assert_eq!(django.runs("payments").await, 2);
@@ -90,7 +90,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
         Issuer::new(),
     );
     let (jwks, url) = (issuer.key_set(), redis.blocking().url());
-    let site = DeployedApp::start(
+    let app = DeployedApp::start(
         &django,
         &[
             &Issuer::options(&jwks)[..],
@@ -101,13 +101,13 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
     .await;
 
     // Payments that end in time work on Redis too.
-    a_payment_runs_once_across_a_refresh(&site, &issuer).await;
+    a_payment_runs_once_across_a_refresh(&app, &issuer).await;
 
     // With `?held`, Django counts the payment and then doesn't answer.
     let (key, runs_before) = (unique_key(), django.runs("payments").await);
     let pay = || {
         Answer::to(
-            payment(site.post("/api/payments?held"), &key)
+            payment(app.post("/api/payments?held"), &key)
                 .header("authorization", issuer.bearer("alice")),
         )
     };
@@ -129,7 +129,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
     );
 
     // An operator needs nothing from the refusal but its `instance`.
-    site.operate(&[
+    app.operate(&[
         "resolve",
         problem["instance"].as_str().unwrap(),
         "--status",
@@ -142,13 +142,13 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
 
 /// `jwks` is the path or the URL of the issuer's key set.
 async fn works_with_tokens(application: &Application, issuer: &Issuer, jwks: &str) {
-    let site = DeployedApp::start(
+    let app = DeployedApp::start(
         application,
         &[&Issuer::options(jwks)[..], &UPLOADS].concat(),
     )
     .await;
-    a_payment_runs_once_across_a_refresh(&site, issuer).await;
-    serves_its_clients(&site, ("authorization", &issuer.bearer("alice"))).await;
+    a_payment_runs_once_across_a_refresh(&app, issuer).await;
+    serves_its_clients(&app, ("authorization", &issuer.bearer("alice"))).await;
 }
 
 /// A browser that has logged in to Django.
@@ -159,8 +159,8 @@ struct Session {
 
 impl Session {
     /// Fills in the admin site's login form, and checks that the session works.
-    async fn log_in(site: &DeployedApp<'_>, user: &str) -> Self {
-        let page = Answer::to(site.get("/admin/login/")).await.expect(200);
+    async fn log_in(app: &DeployedApp<'_>, user: &str) -> Self {
+        let page = Answer::to(app.get("/admin/login/")).await.expect(200);
         let token = page
             .text
             .split_once(r#"name="csrfmiddlewaretoken" value=""#)
@@ -174,7 +174,7 @@ impl Session {
             let form = format!(
                 "csrfmiddlewaretoken={token}&username={user}&password=correct+horse&next=/admin/"
             );
-            let post = site
+            let post = app
                 .post("/admin/login/")
                 .header("content-type", "application/x-www-form-urlencoded");
             let cookie = format!("csrftoken={}", page.cookie("csrftoken"));
@@ -187,18 +187,18 @@ impl Session {
 
         // Django's CSRF check refuses the origin `http://…`. This shows that Django learns, through
         // nginx and `run`, that the browser has used HTTPS.
-        submit(&site.nginx.url.replace("https:", "http:"))
+        submit(&app.nginx.url.replace("https:", "http:"))
             .await
             .expect(403);
 
-        let login = submit(&site.nginx.url).await.expect(302);
+        let login = submit(&app.nginx.url).await.expect(302);
         let csrf_token = login.cookie("csrftoken");
         let cookies = format!(
             "csrftoken={csrf_token}; sessionid={}",
             login.cookie("sessionid")
         );
 
-        let index = Answer::to(site.get("/admin/").header("cookie", &cookies))
+        let index = Answer::to(app.get("/admin/").header("cookie", &cookies))
             .await
             .expect(200);
         assert!(
@@ -214,9 +214,9 @@ impl Session {
     }
 
     /// Pays with this key, and expects 201.
-    async fn check_out(&self, site: &DeployedApp<'_>, key: &str, other_cookie: &str) -> Answer {
-        let request = payment(site.post("/api/checkout"), key)
-            .header("origin", &site.nginx.url)
+    async fn check_out(&self, app: &DeployedApp<'_>, key: &str, other_cookie: &str) -> Answer {
+        let request = payment(app.post("/api/checkout"), key)
+            .header("origin", &app.nginx.url)
             .header("x-csrftoken", &self.csrf_token)
             .header("cookie", format!("{other_cookie}; {}", self.cookies));
         Answer::to(request).await.expect(201)

@@ -14,7 +14,7 @@ pub struct FilterPosition<'m> {
     pub manager: ConnectionManager<'m>,
     pub config: &'m Config,
     /// How many HTTP filters are in front.
-    position: usize,
+    index: usize,
     /// Whether the chain has the filter's own entry yet.
     is_present: bool,
 }
@@ -25,7 +25,7 @@ impl<'m> FilterPosition<'m> {
         Self::at(manifest, filter.chain?, config)
     }
 
-    /// Lists the filter's sites. One that Envoy discovers can be in several chains.
+    /// Lists the filter's positions. One that Envoy discovers can be in several chains.
     pub fn all(manifest: &'m Manifest, filter: &Filter, config: &'m Config) -> Vec<Self> {
         let places = manifest.places(filter).into_iter();
         places
@@ -36,30 +36,30 @@ impl<'m> FilterPosition<'m> {
     /// Takes one of [`Manifest::places`].
     pub fn at(
         manifest: &'m Manifest,
-        (chain, position): (usize, usize),
+        (chain, index): (usize, usize),
         config: &'m Config,
     ) -> Option<Self> {
         Some(Self {
             manifest,
             manager: ConnectionManager::from_index(manifest, chain)?,
             config,
-            position,
+            index,
             is_present: true,
         })
     }
 
-    /// The site of a filter that is still to be inserted at `position`.
+    /// The position of a filter that is still to be inserted at `index`.
     pub const fn planned(
         manifest: &'m Manifest,
         manager: ConnectionManager<'m>,
-        position: usize,
+        index: usize,
         config: &'m Config,
     ) -> Self {
         Self {
             manifest,
             manager,
             config,
-            position,
+            index,
             is_present: false,
         }
     }
@@ -67,21 +67,18 @@ impl<'m> FilterPosition<'m> {
     /// The filter's own entry, unless it is only planned.
     pub fn entry(self) -> Option<HttpFilter<'m>> {
         let filters = self.manager.http_filters();
-        filters
-            .get(self.position)
-            .copied()
-            .filter(|_| self.is_present)
+        filters.get(self.index).copied().filter(|_| self.is_present)
     }
 
     pub fn in_front(self) -> Vec<HttpFilter<'m>> {
         let mut filters = self.manager.http_filters();
-        filters.truncate(self.position);
+        filters.truncate(self.index);
         filters
     }
 
     /// The later filters, with the router.
     pub fn behind(self) -> Vec<HttpFilter<'m>> {
-        let first = self.position + usize::from(self.is_present);
+        let first = self.index + usize::from(self.is_present);
         self.manager
             .http_filters()
             .into_iter()
@@ -89,11 +86,11 @@ impl<'m> FilterPosition<'m> {
             .collect()
     }
 
-    /// The filters between an `earlier` site of the same chain and this one. `None` if that site
+    /// The filters between an `earlier` position of the same chain and this one. `None` if that one
     /// is behind.
     pub fn filters_since(self, earlier: Self) -> Option<Vec<HttpFilter<'m>>> {
-        let between = self.in_front().into_iter().skip(earlier.position + 1);
-        (earlier.position <= self.position).then(|| between.collect())
+        let between = self.in_front().into_iter().skip(earlier.index + 1);
+        (earlier.index <= self.index).then(|| between.collect())
     }
 
     /// Whether this entry of the chain is a body reader.
@@ -138,8 +135,8 @@ impl<'m> FilterPosition<'m> {
         let mut in_front = Vec::from_iter(Listener::from(listener).listener_filters());
         for chain in chains.chain(listener.node.get("default_filter_chain")) {
             let filters = chain.list("filters");
-            if let Some(position) = filters.iter().position(has_manager) {
-                in_front.extend(filters.iter().take(position));
+            if let Some(index) = filters.iter().position(has_manager) {
+                in_front.extend(filters.iter().take(index));
             }
         }
         in_front

@@ -26,8 +26,8 @@ pub enum RetryControl<'m> {
 
 impl<'m> RetryControl<'m> {
     /// That of the manager which has the idempotency filter.
-    pub fn behind(site: FilterPosition<'m>) -> Self {
-        let behind = site.behind();
+    pub fn behind(position: FilterPosition<'m>) -> Self {
+        let behind = position.behind();
         if let Some(guard) = Guard::in_chain(&behind) {
             return Self::Guard(guard);
         }

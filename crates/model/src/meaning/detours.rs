@@ -48,32 +48,32 @@ impl Treatments {
 }
 
 /// Whether the files show that each spelling of a covered path is treated alike.
-pub fn are_detours_harmless(site: FilterPosition<'_>) -> bool {
-    let Some(table) = site.manager.routes(site.manifest) else {
+pub fn are_detours_harmless(position: FilterPosition<'_>) -> bool {
+    let Some(table) = position.manager.routes(position.manifest) else {
         return false;
     };
     let table = RouteTable::from(&table.node);
-    if !table.lists_all_routes() || site.in_front().into_iter().any(admits_by_path) {
+    if !table.lists_all_routes() || position.in_front().into_iter().any(admits_by_path) {
         return false;
     }
-    if site.config.active_rules().any(finds_record_by_path) {
+    if position.config.active_rules().any(finds_record_by_path) {
         return false;
     }
 
-    let rules = RuleSet::new(site.config);
+    let rules = RuleSet::new(position.config);
     let mut hosts: BTreeMap<usize, Treatments> = BTreeMap::new();
-    route_table::walk(table, site.config, |visited| {
+    route_table::walk(table, position.config, |visited| {
         let treatments = hosts.entry(visited.host_index()).or_default();
 
         // A last route that refuses all the rest is not meant for payments.
         let route = visited.route();
         let refuses_rest = route.action().is_none() && route.condition().takes_every_path();
         if !refuses_rest && visited.overlap(&rules) != Overlap::No {
-            treatments.usual.insert(treatment(site, visited));
+            treatments.usual.insert(treatment(position, visited));
         }
-        if forwards_detours(visited, site.config) {
-            treatments.on_detours.insert(treatment(site, visited));
-            treatments.has_unprotected_detour |= route.is_off() || !visited.runs(site.entry());
+        if forwards_detours(visited, position.config) {
+            treatments.on_detours.insert(treatment(position, visited));
+            treatments.has_unprotected_detour |= route.is_off() || !visited.runs(position.entry());
         }
     });
 
@@ -133,12 +133,12 @@ fn forwards_detours(visited: &VisitedRoute<'_, '_>, config: &Config) -> bool {
 
 /// Describes what a route does with a request. Its cluster counts only if that may retry, since the
 /// filter claims the request wherever it goes.
-fn treatment(site: FilterPosition<'_>, visited: &VisitedRoute<'_, '_>) -> String {
+fn treatment(position: FilterPosition<'_>, visited: &VisitedRoute<'_, '_>) -> String {
     let route = visited.route();
     let mut settings = decisive_settings(route.node());
 
     if let Some(action) = route.node().get("route") {
-        let retries = RouteRetries::for_route(site.manifest, &visited.levels, &[]);
+        let retries = RouteRetries::for_route(position.manifest, &visited.levels, &[]);
         let mut action = decisive_settings(action);
         if retries.is_some_and(|retries| !retries.has_cluster_policy()) {
             action.remove("cluster");

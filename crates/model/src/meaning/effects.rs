@@ -95,18 +95,18 @@ impl<'m> Effects<'m> {
     }
 
     /// Lists the effects of the filters in front of the idempotency filter.
-    pub fn in_front(site: FilterPosition<'m>) -> Vec<Self> {
-        Self::for_filters(site.manifest, site.manager, &site.in_front())
+    pub fn in_front(position: FilterPosition<'m>) -> Vec<Self> {
+        Self::for_filters(position.manifest, position.manager, &position.in_front())
     }
 
     /// Whether the filter's matcher may not learn of an internal redirect, because its header has
     /// another name, or a filter in front removes it.
-    pub fn on_redirect_header(site: FilterPosition<'m>) -> Change {
-        let by_prefix = match site.manifest.header_prefix {
+    pub fn on_redirect_header(position: FilterPosition<'m>) -> Change {
+        let by_prefix = match position.manifest.header_prefix {
             Some(_) => Change::Unseen,
             None => Change::No,
         };
-        Self::in_front(site)
+        Self::in_front(position)
             .iter()
             .map(|effects| effects.on_header(Uncovered::REDIRECT_HEADER))
             .fold(by_prefix, Change::max)

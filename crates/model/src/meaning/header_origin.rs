@@ -32,7 +32,7 @@ pub enum HeaderOrigin<'m> {
 
 /// What a request passes before it reaches the idempotency filter.
 pub struct PrecedingFilters<'m> {
-    site: FilterPosition<'m>,
+    position: FilterPosition<'m>,
     tables: Vec<NodeAtPath>,
     in_front: Vec<Effects<'m>>,
 }
@@ -53,17 +53,17 @@ impl Reader {
 }
 
 impl<'m> PrecedingFilters<'m> {
-    pub fn new(site: FilterPosition<'m>) -> Self {
+    pub fn new(position: FilterPosition<'m>) -> Self {
         Self {
-            site,
-            tables: site.manager.possible_tables(site.manifest),
-            in_front: Effects::in_front(site),
+            position,
+            tables: position.manager.possible_tables(position.manifest),
+            in_front: Effects::in_front(position),
         }
     }
 
     /// Traces a header, in lower case, in the requests of the rules that read it.
     pub fn origin(&self, header: &str, is_reader: impl Fn(&Rule) -> bool) -> HeaderOrigin<'m> {
-        let rules = RuleSet::filtered(self.site.config, is_reader);
+        let rules = RuleSet::filtered(self.position.config, is_reader);
 
         match self.find_copier(header, &rules) {
             Some(copier) => HeaderOrigin::Copied(copier),
@@ -75,7 +75,8 @@ impl<'m> PrecedingFilters<'m> {
     pub fn is_internal_only(&self, header: &str) -> bool {
         let is_listed = |table: &NodeAtPath| RouteTable::from(&table.node).is_internal_only(header);
 
-        self.site.manager.node().get("scoped_routes").is_none() && self.tables.iter().any(is_listed)
+        self.position.manager.node().get("scoped_routes").is_none()
+            && self.tables.iter().any(is_listed)
     }
 
     /// Whether the header has this claim of a verified token in the requests of these rules, and
@@ -146,7 +147,7 @@ impl<'m> PrecedingFilters<'m> {
 
         let setters: Vec<HeaderSetter<'_>> = writers
             .iter()
-            .map(|effects| HeaderSetter::new(effects.filter, header, self.site.config, rules))
+            .map(|effects| HeaderSetter::new(effects.filter, header, self.position.config, rules))
             .collect();
         match self.find_gap(&setters, reader, rules) {
             Some(gap) => HeaderOrigin::Partly {
@@ -159,7 +160,7 @@ impl<'m> PrecedingFilters<'m> {
 
     /// Whether the client's own header is gone before any filter runs.
     fn is_replaced_early(&self, header: &str, reader: Reader) -> bool {
-        let manager = self.site.manager;
+        let manager = self.position.manager;
         if header == "x-forwarded-client-cert" {
             return ["SANITIZE", "SANITIZE_SET"]
                 .contains(&manager.client_certificate_details().value);
@@ -196,7 +197,7 @@ impl<'m> PrecedingFilters<'m> {
         }
 
         // No header is verified that early.
-        let early_mutations = self.site.manager.early_mutations().into_iter();
+        let early_mutations = self.position.manager.early_mutations().into_iter();
         early_mutations
             .flat_map(HeaderCopy::in_mutation)
             .any(|copy| traced.contains(&copy.target))
@@ -253,11 +254,11 @@ impl<'m> PrecedingFilters<'m> {
         rules: &RuleSet<'_>,
         mut visit: impl FnMut(Route<'_>, &[RouteLevel<'_>]),
     ) {
-        let entry = self.site.entry();
+        let entry = self.position.entry();
         let is_retargeted = self.is_retargeted();
 
         for table in &self.tables {
-            route_table::walk(&table.node, self.site.config, |visited| {
+            route_table::walk(&table.node, self.position.config, |visited| {
                 if is_retargeted || (visited.runs(entry) && visited.overlap(rules) != Overlap::No) {
                     for levels in levels_by_cluster(visited) {
                         visit(visited.route(), &levels);

@@ -36,7 +36,7 @@ impl<'h> Reader<'h> {
     }
 
     /// Looks up each field of a message. One that is null or an empty list is absent for Envoy.
-    pub fn fields(&mut self, place: ApiMessage, message: &Node) {
+    pub fn fields(&mut self, api_message: ApiMessage, message: &Node) {
         for (name, value) in message.members() {
             if name == "@type" || value.is_null() || value.is_empty_list() {
                 continue;
@@ -45,14 +45,14 @@ impl<'h> Reader<'h> {
             if ApiMessage::AnyField.look_up(name).is_some() {
                 self.any_field(message, name, value);
             } else {
-                self.named(place, name, value);
+                self.named(api_message, name, value);
             }
         }
     }
 
     /// Looks up a name, and checks its value as the table says.
-    pub fn named(&mut self, place: ApiMessage, name: &str, value: &Node) {
-        let Some(entry) = place.look_up(name) else {
+    pub fn named(&mut self, api_message: ApiMessage, name: &str, value: &Node) {
+        let Some(entry) = api_message.look_up(name) else {
             return self.unlisted(name, value);
         };
 
@@ -90,10 +90,12 @@ impl<'h> Reader<'h> {
     }
 
     /// Looks up the type of an extension, such as `UpstreamTlsContext`.
-    pub fn extension(&mut self, place: ApiMessage, extension: &Node) {
+    pub fn extension(&mut self, api_message: ApiMessage, extension: &Node) {
         let kind = extension.get("typed_config").and_then(Node::typed);
         match kind {
-            Some((kind, _)) if place.look_up(kind).is_some() => self.named(place, kind, extension),
+            Some((kind, _)) if api_message.look_up(kind).is_some() => {
+                self.named(api_message, kind, extension)
+            }
             _ => self.unlisted(
                 extension.text_field("name").unwrap_or("an extension"),
                 extension,

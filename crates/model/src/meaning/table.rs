@@ -110,14 +110,14 @@ pub enum ApiMessage {
 /// Names at one place that are treated alike. A `*` at either end of a name stands for any text.
 #[derive(Debug)]
 pub struct Row {
-    pub place: ApiMessage,
+    pub message: ApiMessage,
     pub class: Class,
     pub names: &'static [&'static str],
 }
 
-const fn row(place: ApiMessage, class: Class, names: &'static [&'static str]) -> Row {
+const fn row(message: ApiMessage, class: Class, names: &'static [&'static str]) -> Row {
     Row {
-        place,
+        message,
         class,
         names,
     }
@@ -426,7 +426,7 @@ pub struct ClassifiedName {
 
 impl ApiMessage {
     pub fn entries(self) -> impl Iterator<Item = ClassifiedName> {
-        let rows = TABLE.iter().filter(move |row| row.place == self);
+        let rows = TABLE.iter().filter(move |row| row.message == self);
 
         rows.flat_map(|row| {
             row.names.iter().map(|name| ClassifiedName {

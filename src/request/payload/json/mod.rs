@@ -75,7 +75,7 @@ pub fn read(
             position: 0,
             has_kept: false,
         },
-        places: Vec::new(),
+        positions: Vec::new(),
         outer: Vec::new(),
         objects: Vec::new(),
         pending: Vec::new(),
@@ -110,8 +110,8 @@ struct Reader<'a> {
     container: Container,
     /// The enclosing containers.
     outer: Vec<Container>,
-    /// The places of open containers whose parent has `tracks_pointers` set.
-    places: Vec<ValuePosition>,
+    /// The positions of open containers whose parent has `tracks_pointers` set.
+    positions: Vec<ValuePosition>,
     objects: Vec<Object>,
     /// Members of open objects.
     pending: Vec<Member>,
@@ -271,7 +271,7 @@ impl<'a> Reader<'a> {
         }
 
         if self.container.tracks_pointers {
-            self.places.push(self.value);
+            self.positions.push(self.value);
         }
 
         let position = if closing_bracket == b'}' {
@@ -320,7 +320,7 @@ impl<'a> Reader<'a> {
         if self.container.tracks_pointers {
             self.copy(at + 1);
             let name = self.out.get(start + 1..name_end).unwrap_or_default();
-            self.value = self.next_place(&|pointer, depth| pointer.has_name(depth, name));
+            self.value = self.next_position(&|pointer, depth| pointer.has_name(depth, name));
         }
         Ok(at + 1)
     }
@@ -332,7 +332,7 @@ impl<'a> Reader<'a> {
             self.copy(at);
             let index = self.container.position;
             self.container.position += 1;
-            self.value = self.next_place(&|pointer, depth| pointer.has_item(depth, index));
+            self.value = self.next_position(&|pointer, depth| pointer.has_item(depth, index));
         }
         at
     }
@@ -341,14 +341,14 @@ impl<'a> Reader<'a> {
     /// input must have been copied.
     ///
     /// `leads` tests whether a pointer's segment at a given depth names this value.
-    fn next_place(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> ValuePosition {
-        let mut place = ValuePosition {
+    fn next_position(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> ValuePosition {
+        let mut position = ValuePosition {
             start: self.out.len(),
-            ..*self.places.last().unwrap_or(&WHOLE)
+            ..*self.positions.last().unwrap_or(&WHOLE)
         };
         let depth = self.outer.len();
 
-        let mut rest = place.paths;
+        let mut rest = position.paths;
         while rest != 0 {
             // Take the lowest bit that is set.
             let bit = rest & rest.wrapping_neg();
@@ -363,12 +363,12 @@ impl<'a> Reader<'a> {
             };
 
             if !leads(pointer, depth - 1) {
-                place.paths ^= bit;
+                position.paths ^= bit;
             } else if pointer.depth() == depth && sought.is_none() {
-                place.is_wanted = self.keeps_pointed_values;
+                position.is_wanted = self.keeps_pointed_values;
             }
         }
-        place
+        position
     }
 
     /// Finishes the value that ends at `self.at`: records it for the `sought` pointers that name
@@ -433,7 +433,7 @@ impl<'a> Reader<'a> {
 
         self.container = self.outer.pop().ok_or(CanonicalizeError::Syntax)?;
         if self.container.tracks_pointers {
-            self.value = self.places.pop().unwrap_or(WHOLE);
+            self.value = self.positions.pop().unwrap_or(WHOLE);
             self.value.is_wanted |= has_kept;
         }
         Ok(at + 1)

@@ -46,12 +46,12 @@ async fn without_access_to_the_configuration_the_script_pauses_all_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn in_shadow_mode_all_requests_are_paused_and_the_verdict_names_the_pause() {
-    let site = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
+    let protected = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
 
-    assert_falls_back(&site, "detached and enforced").await;
+    assert_falls_back(&protected, "detached and enforced").await;
 
-    let admin = format!("http://{}", site.front.admin());
-    let folder = site.shop.folder();
+    let admin = format!("http://{}", protected.front.admin());
+    let folder = protected.shop.folder();
     eventually(
         "the verdict passes if the counter is accepted",
         async || {
@@ -65,44 +65,51 @@ async fn in_shadow_mode_all_requests_are_paused_and_the_verdict_names_the_pause(
     assert!(verdict.contains("the pause of a restart"), "{verdict}");
 }
 
-async fn assert_only_payments_pause(mut site: ProtectedShop, cluster_option: &str) {
+async fn assert_only_payments_pause(mut protected: ProtectedShop, cluster_option: &str) {
     let hasty = format!("{cluster_option} --payments-only --timeout 1");
 
     // The script waits for a running payment.
-    let running = start_held_request(&site.front, &site.shop, payment).await;
-    site.assert_fails(&format!("{hasty} -- true"), 1, "requests still run")
+    let running = start_held_request(&protected.front, &protected.shop, payment).await;
+    protected
+        .assert_fails(&format!("{hasty} -- true"), 1, "requests still run")
         .await;
-    site.shop.release();
+    protected.shop.release();
     assert_eq!(running.finish().await.unwrap().status, 201);
 
     // It doesn't wait for another request, which keeps the cluster busy.
-    let _open = start_held_request(&site.front, &site.shop, |key| {
+    let _open = start_held_request(&protected.front, &protected.shop, |key| {
         Request::get("/events").key(key)
     })
     .await;
-    let mut pause = site.call(&format!("{hasty} --pause"));
+    let mut pause = protected.call(&format!("{hasty} --pause"));
     assert_eq!(pause.exit_code().await, Some(0), "{}", pause.screen());
     assert_eq!(pause.screen(), "");
-    site.shop.release();
+    protected.shop.release();
 
-    site.assert_payments_are_refused().await;
-    assert_eq!(site.front.ask(&Request::get("/healthz")).await.status, 200);
+    protected.assert_payments_are_refused().await;
+    assert_eq!(
+        protected.front.ask(&Request::get("/healthz")).await.status,
+        200
+    );
 
-    let mut resume = site.call(&format!("{cluster_option} --resume"));
+    let mut resume = protected.call(&format!("{cluster_option} --resume"));
     assert_eq!(resume.exit_code().await, Some(0));
-    site.assert_payments_pass().await;
+    protected.assert_payments_pass().await;
 }
 
-async fn assert_falls_back(site: &ProtectedShop, reason: &str) {
-    let mut terminal = site.begin_restart().await;
+async fn assert_falls_back(protected: &ProtectedShop, reason: &str) {
+    let mut terminal = protected.begin_restart().await;
 
     let screen = terminal.screen();
     assert!(screen.contains("using maintenance mode"), "{screen}");
     assert!(screen.contains(reason), "{screen}");
-    site.assert_payments_are_refused().await;
-    assert_eq!(site.front.ask(&Request::get("/healthz")).await.status, 503);
+    protected.assert_payments_are_refused().await;
+    assert_eq!(
+        protected.front.ask(&Request::get("/healthz")).await.status,
+        503
+    );
 
     terminal.finish_systemctl_call();
     assert_eq!(terminal.exit_code().await, Some(0));
-    site.assert_payments_pass().await;
+    protected.assert_payments_pass().await;
 }

@@ -65,23 +65,26 @@ const BLOCKED_WITHOUT_A_RUN: Outcome = Outcome {
 async fn by_default_nginx_blocks_the_payments_of_an_outage() {
     let shop = Shop::new(Server::Gunicorn).await;
     let nginx = Proxy::nginx(&shop, "").await;
-    let mut site = ProxiedShop::new(shop, nginx).await;
+    let mut proxied = ProxiedShop::new(shop, nginx).await;
 
-    assert_eq!(site.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
+    assert_eq!(proxied.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
 
     // The summary of the failed records points the operator to the page.
-    site.front.summary().expect(0, page::PATH);
+    proxied.front.summary().expect(0, page::PATH);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_recommended_settings_nginx_releases_only_unsent_payments() {
     let shop = Shop::new(Server::GunicornWithThreads).await;
     let nginx = Proxy::nginx(&shop, &page::block("nginx")).await;
-    let mut site = ProxiedShop::new(shop, nginx).await;
+    let mut proxied = ProxiedShop::new(shop, nginx).await;
 
-    assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
-    site.assert_no_kill_repeats_a_payment().await;
-    assert_eq!(site.pay_during(Fault::Reload, WITH_BODY).await, COMPLETED);
+    assert_eq!(proxied.pay_during_outage().await, RAN_ON_RETRY);
+    proxied.assert_no_kill_repeats_a_payment().await;
+    assert_eq!(
+        proxied.pay_during(Fault::Reload, WITH_BODY).await,
+        COMPLETED
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,9 +92,9 @@ async fn the_rehearsal_exposes_an_nginx_whose_error_page_answers_503() {
     let shop = Shop::new(Server::Gunicorn).await;
     let maintenance_page = "error_page 502 =503 @page; location @page { return 503; }";
     let nginx = Proxy::nginx(&shop, maintenance_page).await;
-    let mut site = ProxiedShop::new(shop, nginx).await;
+    let mut proxied = ProxiedShop::new(shop, nginx).await;
 
-    let outcome = site.pay_during(Fault::KilledWorkers, WITH_BODY).await;
+    let outcome = proxied.pay_during(Fault::KilledWorkers, WITH_BODY).await;
 
     // The error page turns the 502 into a 503, which releases the key. So the retry runs again.
     assert_eq!((outcome.retry, outcome.runs), (201, 2));
@@ -115,12 +118,12 @@ async fn behind_nginx_the_script_keeps_the_pause_until_the_service_answers() {
 async fn by_default_apache_charges_twice_after_a_kill_or_a_reload_of_php_fpm() {
     let shop = Shop::new(Server::PhpFpm).await;
     let apache = Proxy::apache(&shop, "").await;
-    let mut site = ProxiedShop::new(shop, apache).await;
+    let mut proxied = ProxiedShop::new(shop, apache).await;
 
-    assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
+    assert_eq!(proxied.pay_during_outage().await, RAN_ON_RETRY);
 
     for fault in [Fault::KilledWorkers, Fault::Reload] {
-        let outcome = site.pay_during(fault, WITH_BODY).await;
+        let outcome = proxied.pay_during(fault, WITH_BODY).await;
         assert_eq!((outcome.first, outcome.runs), (503, 2), "{fault:?}");
     }
 }
@@ -129,12 +132,12 @@ async fn by_default_apache_charges_twice_after_a_kill_or_a_reload_of_php_fpm() {
 async fn with_the_recommended_settings_apache_charges_once_and_an_outage_blocks_payments() {
     let shop = Shop::new(Server::PhpFpm).await;
     let apache = Proxy::apache(&shop, &page::block("apache")).await;
-    let mut site = ProxiedShop::new(shop, apache).await;
+    let mut proxied = ProxiedShop::new(shop, apache).await;
 
-    assert_eq!(site.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
-    site.assert_no_kill_repeats_a_payment().await;
+    assert_eq!(proxied.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
+    proxied.assert_no_kill_repeats_a_payment().await;
 
-    let reloaded = site.pay_during(Fault::Reload, WITH_BODY).await;
+    let reloaded = proxied.pay_during(Fault::Reload, WITH_BODY).await;
     assert_eq!(reloaded, BLOCKED_AFTER_ITS_RUN);
 }
 
@@ -143,18 +146,18 @@ async fn a_rule_that_treats_503_as_a_failure_replaces_the_apache_settings() {
     let rule_patch = settings_that_treat_503_as_a_failure();
     let shop = Shop::new(Server::PhpFpm).await;
     let apache = Proxy::apache(&shop, "").await;
-    let mut site = ProxiedShop {
+    let mut proxied = ProxiedShop {
         front: Front::run_with(apache.addr(), &rule_patch).await,
         _proxy: apache,
         shop,
     };
 
     for fault in [Fault::KilledWorkers, Fault::Reload] {
-        let outcome = site.pay_during(fault, WITH_BODY).await;
+        let outcome = proxied.pay_during(fault, WITH_BODY).await;
         assert_eq!((outcome.retry, outcome.runs), (424, 1), "{fault:?}");
     }
 
-    assert_a_pause_releases_the_key(&mut site).await;
+    assert_a_pause_releases_the_key(&mut proxied).await;
 }
 
 /// Returns the first block of YAML in the section "Treat 503 and 408" of the guarantees.
@@ -167,14 +170,14 @@ fn settings_that_treat_503_as_a_failure() -> serde_json::Value {
 
 /// The 503 of a pause comes from Envoy and not from the proxy, so the rule doesn't take it for a
 /// failure.
-async fn assert_a_pause_releases_the_key(site: &mut ProxiedShop) {
+async fn assert_a_pause_releases_the_key(proxied: &mut ProxiedShop) {
     let key = unique_key();
-    let script = format!("restart-service --admin 'http://{}'", site.front.admin());
-    Terminal::run(&format!("{script} --pause"), &mut site.shop).await;
-    let first = status_printed_by(site.begin_payment(&key, WITH_BODY)).await;
-    Terminal::run(&format!("{script} --resume"), &mut site.shop).await;
+    let script = format!("restart-service --admin 'http://{}'", proxied.front.admin());
+    Terminal::run(&format!("{script} --pause"), &mut proxied.shop).await;
+    let first = status_printed_by(proxied.begin_payment(&key, WITH_BODY)).await;
+    Terminal::run(&format!("{script} --resume"), &mut proxied.shop).await;
 
-    assert_eq!(site.retry(&key, WITH_BODY, first).await, RAN_ON_RETRY);
+    assert_eq!(proxied.retry(&key, WITH_BODY, first).await, RAN_ON_RETRY);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -196,11 +199,14 @@ async fn a_reload_of_php_fpm_through_the_script_blocks_no_payment() {
 async fn with_the_recommended_settings_caddy_releases_only_unsent_payments() {
     let shop = Shop::new(Server::GunicornWithThreads).await;
     let caddy = Proxy::caddy(&shop, &page::block("caddy")).await;
-    let mut site = ProxiedShop::new(shop, caddy).await;
+    let mut proxied = ProxiedShop::new(shop, caddy).await;
 
-    assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
-    site.assert_no_kill_repeats_a_payment().await;
-    assert_eq!(site.pay_during(Fault::Reload, WITH_BODY).await, COMPLETED);
+    assert_eq!(proxied.pay_during_outage().await, RAN_ON_RETRY);
+    proxied.assert_no_kill_repeats_a_payment().await;
+    assert_eq!(
+        proxied.pay_during(Fault::Reload, WITH_BODY).await,
+        COMPLETED
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,9 +214,9 @@ async fn with_kept_connections_caddy_charges_a_post_without_a_body_twice() {
     let shop = Shop::new(Server::GunicornWithThreads).await;
     let lines = replaced(&page::block("caddy"), &[("keepalive off", "")]);
     let caddy = Proxy::caddy(&shop, &lines).await;
-    let mut site = ProxiedShop::new(shop, caddy).await;
+    let mut proxied = ProxiedShop::new(shop, caddy).await;
 
-    let outcome = site.pay_during(Fault::KilledWorkers, WITHOUT_BODY).await;
+    let outcome = proxied.pay_during(Fault::KilledWorkers, WITHOUT_BODY).await;
 
     assert_eq!(outcome.runs, 2);
 }
@@ -219,11 +225,14 @@ async fn with_kept_connections_caddy_charges_a_post_without_a_body_twice() {
 async fn haproxy_needs_no_extra_settings() {
     let shop = Shop::new(Server::GunicornWithThreads).await;
     let haproxy = Proxy::haproxy(&shop).await;
-    let mut site = ProxiedShop::new(shop, haproxy).await;
+    let mut proxied = ProxiedShop::new(shop, haproxy).await;
 
-    assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
-    site.assert_no_kill_repeats_a_payment().await;
-    assert_eq!(site.pay_during(Fault::Reload, WITH_BODY).await, COMPLETED);
+    assert_eq!(proxied.pay_during_outage().await, RAN_ON_RETRY);
+    proxied.assert_no_kill_repeats_a_payment().await;
+    assert_eq!(
+        proxied.pay_during(Fault::Reload, WITH_BODY).await,
+        COMPLETED
+    );
 }
 
 /// A service behind a proxy and `run`, on which the page's rehearsal takes place.

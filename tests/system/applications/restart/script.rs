@@ -18,26 +18,26 @@ const RESTART: &str = "-- systemctl restart shop";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn during_the_pause_replays_go_on_and_a_new_payment_runs_only_when_retried() {
-    let mut site = ProtectedShop::behind_run().await;
+    let mut protected = ProtectedShop::behind_run().await;
     let earlier_key = unique_key();
     let new_key = unique_key();
-    site.front.ask(&payment(&earlier_key)).await;
+    protected.front.ask(&payment(&earlier_key)).await;
 
-    let mut terminal = site.begin_restart().await;
-    let replay = site.front.ask(&payment(&earlier_key)).await;
-    let refused = site.front.ask(&payment(&new_key)).await;
+    let mut terminal = protected.begin_restart().await;
+    let replay = protected.front.ask(&payment(&earlier_key)).await;
+    let refused = protected.front.ask(&payment(&new_key)).await;
     assert!(replay.is_replay(), "{replay:?}");
-    assert_eq!((refused.status, site.shop.runs_of(&new_key)), (503, 0));
+    assert_eq!((refused.status, protected.shop.runs_of(&new_key)), (503, 0));
 
-    assert!(terminal.finish(&mut site.shop).await.success());
-    let retry = site.front.ask(&payment(&new_key)).await;
-    assert_eq!((retry.status, site.shop.runs_of(&new_key)), (201, 1));
-    assert_eq!(site.shop.runs_of(&earlier_key), 1);
+    assert!(terminal.finish(&mut protected.shop).await.success());
+    let retry = protected.front.ask(&payment(&new_key)).await;
+    assert_eq!((retry.status, protected.shop.runs_of(&new_key)), (201, 1));
+    assert_eq!(protected.shop.runs_of(&earlier_key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_restart_ends_the_pause() {
-    let mut site = ProtectedShop::behind_run().await;
+    let mut protected = ProtectedShop::behind_run().await;
     let closed = Port::new();
     let never_ready = format!("--timeout 1 --ready 'http://{}' -- true", closed.addr());
     let login = FakeService::start().await;
@@ -51,111 +51,113 @@ async fn a_failed_restart_ends_the_pause() {
         (&redirected, 1, "redirects with status 302"),
         ("-- no-such-program", 1, "no such command"),
     ] {
-        site.assert_fails(arguments, status, message).await;
+        protected.assert_fails(arguments, status, message).await;
     }
 
-    let screen = site.assert_fails(&never_ready, 1, "has not answered").await;
+    let screen = protected
+        .assert_fails(&never_ready, 1, "has not answered")
+        .await;
     assert!(screen.contains("curl: (7)"), "{screen}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signal_ends_the_pause() {
-    let site = ProtectedShop::behind_run().await;
+    let protected = ProtectedShop::behind_run().await;
 
     // These signals go to the script and to its command, as from a terminal.
     for number in [libc::SIGINT, libc::SIGQUIT, libc::SIGHUP] {
-        let mut terminal = site.begin_restart().await;
+        let mut terminal = protected.begin_restart().await;
         terminal.signal_all(number);
 
         assert_ne!(terminal.exit_code().await, Some(0), "signal {number}");
-        site.assert_payments_pass().await;
+        protected.assert_payments_pass().await;
     }
 
     // These signals go only to the script, as from `kill`. Its command goes on, and so must the pause.
     for number in [libc::SIGTERM, libc::SIGHUP, libc::SIGUSR1] {
-        let mut terminal = site.begin_restart().await;
+        let mut terminal = protected.begin_restart().await;
         terminal.signal_shell(number);
 
-        let next = site.call("-- true");
+        let next = protected.call("-- true");
         next.wait_for_text("waiting for another restart").await;
         drop(next);
-        assert!(site.front.is_paused().await, "signal {number}");
+        assert!(protected.front.is_paused().await, "signal {number}");
 
         terminal.finish_systemctl_call();
         assert_eq!(terminal.exit_code().await, Some(128 + number));
         assert!(terminal.screen().contains("before the service was ready"));
-        site.assert_payments_pass().await;
+        protected.assert_payments_pass().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_script_reports_how_many_payments_failed_during_the_pause() {
-    let mut site = ProtectedShop::behind_run().await;
+    let mut protected = ProtectedShop::behind_run().await;
 
     // The second round must not count the failure of the first.
     for round in 1..=2 {
-        let _running = start_held_request(&site.front, &site.shop, payment).await;
-        let mut terminal = site.call(RESTART);
-        eventually("it pauses", async || site.front.is_paused().await).await;
-        site.shop.kill_workers();
+        let _running = start_held_request(&protected.front, &protected.shop, payment).await;
+        let mut terminal = protected.call(RESTART);
+        eventually("it pauses", async || protected.front.is_paused().await).await;
+        protected.shop.kill_workers();
 
         eventually("the script calls systemctl", async || {
             terminal.is_systemctl_waiting()
         })
         .await;
-        let retry = payment(site.shop.ledger().last().unwrap());
-        assert_eq!(site.front.ask(&retry).await.status, 424);
+        let retry = payment(protected.shop.ledger().last().unwrap());
+        assert_eq!(protected.front.ask(&retry).await.status, 424);
         terminal.finish_systemctl_call();
 
-        assert!(terminal.finish(&mut site.shop).await.success());
+        assert!(terminal.finish(&mut protected.shop).await.success());
         let screen = terminal.screen();
         assert!(
             screen.contains("during the pause: 1. Find them"),
             "{screen}"
         );
-        assert_eq!(site.shop.ledger().len(), round);
+        assert_eq!(protected.shop.ledger().len(), round);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_script_reports_how_many_payments_waited_in_vain() {
-    let site = ProtectedShop::behind_run_with(&json!({"wait_for_service": "1s"})).await;
-    let mut terminal = site.begin_restart().await;
+    let protected = ProtectedShop::behind_run_with(&json!({"wait_for_service": "1s"})).await;
+    let mut terminal = protected.begin_restart().await;
 
-    site.assert_payments_are_refused().await;
+    protected.assert_payments_are_refused().await;
     terminal.finish_systemctl_call();
 
     assert_eq!(terminal.exit_code().await, Some(0));
-    let admin = site.front.admin();
+    let admin = protected.front.admin();
     let report = format!("waited in vain on http://{admin} during the pause: 1.");
     assert!(terminal.screen().contains(&report), "{}", terminal.screen());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_restarted_if_the_pause_is_lost_during_the_wait() {
-    let mut site = ProtectedShop::behind_run().await;
-    let _running = start_held_request(&site.front, &site.shop, payment).await;
+    let mut protected = ProtectedShop::behind_run().await;
+    let _running = start_held_request(&protected.front, &protected.shop, payment).await;
 
     // The trace shows when the script has confirmed its pause, and begins to wait.
-    let admin = site.front.admin();
+    let admin = protected.front.admin();
     let mut terminal = Terminal::open(&format!(
         "bash -x restart-service --admin 'http://{admin}' {RESTART}"
     ));
     terminal.wait_for_text("+ sleep").await;
 
     // A restart of Envoy removes the runtime key in the same way.
-    assert_eq!(site.call("--resume").exit_code().await, Some(0));
-    site.shop.release();
+    assert_eq!(protected.call("--resume").exit_code().await, Some(0));
+    protected.shop.release();
 
-    assert_eq!(terminal.finish(&mut site.shop).await.code(), Some(1));
+    assert_eq!(terminal.finish(&mut protected.shop).await.code(), Some(1));
     assert!(terminal.screen().contains("has lost the pause"));
     assert!(terminal.systemctl_calls.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_restart_waits_for_the_lock_but_pause_and_resume_do_not() {
-    let site = ProtectedShop::behind_run().await;
-    let admin = site.front.admin();
+    let protected = ProtectedShop::behind_run().await;
+    let admin = protected.front.admin();
     let script = format!("restart-service --admin 'http://{admin}'");
 
     // The command leaves a process behind, which must not keep the lock.
@@ -179,10 +181,10 @@ async fn a_second_restart_waits_for_the_lock_but_pause_and_resume_do_not() {
         second.is_systemctl_waiting()
     })
     .await;
-    assert!(site.front.is_paused().await);
+    assert!(protected.front.is_paused().await);
     second.finish_systemctl_call();
     assert_eq!(second.exit_code().await, Some(0));
-    site.assert_payments_pass().await;
+    protected.assert_payments_pass().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -204,48 +206,52 @@ async fn a_member_of_an_aggregate_cluster_is_refused() {
     let clusters = source["static_resources"]["clusters"].as_array_mut();
     clusters.unwrap().push(aggregate);
     let front = Front::own_envoy(&source).await;
-    let mut site = ProtectedShop { front, shop };
+    let mut protected = ProtectedShop { front, shop };
 
-    site.assert_fails(
-        &format!("--cluster primary {RESTART}"),
-        1,
-        "give --cluster the aggregate",
-    )
-    .await;
+    protected
+        .assert_fails(
+            &format!("--cluster primary {RESTART}"),
+            1,
+            "give --cluster the aggregate",
+        )
+        .await;
 
     let both = format!(
         "restart-service --admin 'http://{}' --cluster shop --cluster primary -- true",
-        site.front.admin()
+        protected.front.admin()
     );
     assert_eq!(Terminal::open(&both).exit_code().await, Some(0));
 
-    let _restart = site.begin_restart().await;
-    site.assert_payments_are_refused().await;
+    let _restart = protected.begin_restart().await;
+    protected.assert_payments_are_refused().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resume_under_systemd_waits_until_the_service_answers_or_exits() {
-    let site = ProtectedShop::behind_run().await;
-    let unhealthy = site.shop.folder().join("unhealthy");
+    let protected = ProtectedShop::behind_run().await;
+    let unhealthy = protected.shop.folder().join("unhealthy");
     std::fs::write(&unhealthy, "").unwrap();
-    let script = format!("restart-service --admin 'http://{}'", site.front.admin());
+    let script = format!(
+        "restart-service --admin 'http://{}'",
+        protected.front.admin()
+    );
     let start = format!(
         "{script} --pause; {script} --ready 'http://{}/healthz' --resume",
-        site.shop.addr()
+        protected.shop.addr()
     );
 
     let mut crashed = Terminal::open(&format!("true & wait; export MAINPID=$!; {start}"));
     assert_eq!(crashed.exit_code().await, Some(1));
     assert!(crashed.screen().contains("the service has exited"));
-    assert!(!site.front.is_paused().await);
+    assert!(!protected.front.is_paused().await);
 
     let mut starting = Terminal::open(&format!("export MAINPID=$$; {start}"));
     starting.wait_for_text("answers with status 503").await;
-    site.assert_payments_are_refused().await;
+    protected.assert_payments_are_refused().await;
 
     std::fs::remove_file(unhealthy).unwrap();
     assert_eq!(starting.exit_code().await, Some(0));
-    site.assert_payments_pass().await;
+    protected.assert_payments_pass().await;
 }
 
 #[tokio::test]
@@ -262,56 +268,57 @@ async fn the_script_asks_for_coreutils_if_timeout_lacks_the_long_options() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_wait_for_the_payments_ends_the_pause() {
-    let site = ProtectedShop::behind_run().await;
-    let _running = start_held_request(&site.front, &site.shop, payment).await;
+    let protected = ProtectedShop::behind_run().await;
+    let _running = start_held_request(&protected.front, &protected.shop, payment).await;
 
     for arguments in ["--pause", RESTART] {
-        let mut terminal = site.call(arguments);
-        eventually("it pauses", async || site.front.is_paused().await).await;
+        let mut terminal = protected.call(arguments);
+        eventually("it pauses", async || protected.front.is_paused().await).await;
         terminal.signal_all(libc::SIGINT);
 
         // A shell reports SIGINT as 128 + 2.
         assert_eq!(terminal.exit_code().await, Some(130), "{arguments}");
-        assert!(!site.front.is_paused().await, "{arguments}");
+        assert!(!protected.front.is_paused().await, "{arguments}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_sigkill_the_documented_command_ends_the_pause() {
-    let mut site = ProtectedShop::behind_run().await;
-    let mut killed = site.begin_restart().await;
+    let mut protected = ProtectedShop::behind_run().await;
+    let mut killed = protected.begin_restart().await;
     killed.signal_all(libc::SIGKILL);
     killed.exit_code().await;
 
     // SIGKILL has left Envoy paused. A new call can't tell that from a restart that still runs, so
     // it fails, keeps the pause, and suggests `--resume`.
-    let mut next = site.call(RESTART);
+    let mut next = protected.call(RESTART);
     assert_eq!(next.exit_code().await, Some(1));
     assert!(next.screen().contains("--resume"), "{}", next.screen());
-    assert!(site.front.is_paused().await);
+    assert!(protected.front.is_paused().await);
 
     // `--resume` for the wrong cluster fails, and says that `payments` is still paused.
-    let mut mistaken = site.call("--cluster shop --resume");
+    let mut mistaken = protected.call("--cluster shop --resume");
     assert_eq!(mistaken.exit_code().await, Some(1));
     assert!(mistaken.screen().contains("still pauses payments"));
 
     // The page's command names the right cluster.
-    let resume = page::command_for("resume", &site.front);
-    Terminal::run(&resume, &mut site.shop).await;
+    let resume = page::command_for("resume", &protected.front);
+    Terminal::run(&resume, &mut protected.shop).await;
 
-    site.assert_payments_pass().await;
+    protected.assert_payments_pass().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_restarted_unless_every_envoy_has_paused() {
-    let mut site = ProtectedShop::behind_run().await;
+    let mut protected = ProtectedShop::behind_run().await;
     let closed = Port::new();
 
     // The pause needs an admin layer in Envoy's runtime, which this file lacks.
-    let without_layer = Front::own_envoy(&named_as_in_run(guides_file(&[site.shop.addr()]))).await;
+    let without_layer =
+        Front::own_envoy(&named_as_in_run(guides_file(&[protected.shop.addr()]))).await;
 
     // Here a later layer overrides what the pause sets.
-    let mut overridden = named_as_in_run(pausable_file(site.shop.addr()));
+    let mut overridden = named_as_in_run(pausable_file(protected.shop.addr()));
     let later_layer =
         json!({"name": "later", "static_layer": {"upstream.maintenance_mode.payments": 0}});
     let layers = overridden["layered_runtime"]["layers"].as_array_mut();
@@ -327,33 +334,36 @@ async fn nothing_is_restarted_unless_every_envoy_has_paused() {
         (also(without_layer.admin()), "admin_layer"),
         (also(overridden.admin()), "has no effect"),
     ] {
-        site.assert_fails(&format!("{options} {RESTART}"), 1, message)
+        protected
+            .assert_fails(&format!("{options} {RESTART}"), 1, message)
             .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_script_pauses_every_envoy_and_waits_for_their_payments() {
-    let mut site = ProtectedShop::behind_run().await;
-    let second = Front::run(site.shop.addr()).await;
+    let mut protected = ProtectedShop::behind_run().await;
+    let second = Front::run(protected.shop.addr()).await;
     let both = format!("--admin 'http://{}'", second.admin());
-    let running = start_held_request(&second, &site.shop, payment).await;
+    let running = start_held_request(&second, &protected.shop, payment).await;
 
     // The payment on the second Envoy is held, so the script gives up at its timeout. That is 5 s,
     // because the script waits up to 4 s for any request, and longer only for one with a claim.
     let impatient = format!("{both} --timeout 5 {RESTART}");
-    site.assert_fails(&impatient, 1, "requests still run").await;
+    protected
+        .assert_fails(&impatient, 1, "requests still run")
+        .await;
     assert!(!second.is_paused().await);
 
     // With its default limit, it restarts once the second Envoy's payment has ended.
-    let mut terminal = site.call(&format!("{both} {RESTART}"));
+    let mut terminal = protected.call(&format!("{both} {RESTART}"));
     eventually("both Envoys pause", async || {
-        site.front.is_paused().await && second.is_paused().await
+        protected.front.is_paused().await && second.is_paused().await
     })
     .await;
-    site.shop.release();
+    protected.shop.release();
 
-    assert!(terminal.finish(&mut site.shop).await.success());
+    assert!(terminal.finish(&mut protected.shop).await.success());
     assert_eq!(running.finish().await.unwrap().status, 201);
     assert!(!second.is_paused().await);
 }
@@ -361,31 +371,31 @@ async fn the_script_pauses_every_envoy_and_waits_for_their_payments() {
 /// systemd stops the service in any case, so `--pause` fails but still pauses the other Envoys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_for_systemd_goes_on_past_an_envoy_that_is_down() {
-    let site = ProtectedShop::behind_run().await;
+    let protected = ProtectedShop::behind_run().await;
     let closed = Port::new();
     let admins = format!(
         "--admin 'http://{}' --admin 'http://{}'",
         closed.addr(),
-        site.front.admin()
+        protected.front.admin()
     );
 
     let mut pause = Terminal::open(&format!("restart-service {admins} --pause"));
     assert_eq!(pause.exit_code().await, Some(1));
-    assert!(site.front.is_paused().await);
+    assert!(protected.front.is_paused().await);
 
     // `--resume` fails too for the Envoy that is down, but ends the pause of the other.
     let mut resume = Terminal::open(&format!("restart-service {admins} --resume"));
     assert_eq!(resume.exit_code().await, Some(1));
-    site.assert_payments_pass().await;
+    protected.assert_payments_pass().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_script_does_not_wait_for_an_endless_stream() {
-    let site = ProtectedShop::behind_run().await;
+    let protected = ProtectedShop::behind_run().await;
     let stream = |key: &str| Request::get("/events").key(key);
-    let _open = start_held_request(&site.front, &site.shop, stream).await;
+    let _open = start_held_request(&protected.front, &protected.shop, stream).await;
 
-    let terminal = site.call(RESTART);
+    let terminal = protected.call(RESTART);
 
     eventually("the script calls systemctl", async || {
         terminal.is_systemctl_waiting()
@@ -395,10 +405,10 @@ async fn the_script_does_not_wait_for_an_endless_stream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_script_waits_for_a_payment_in_shadow_mode_which_holds_no_claim() {
-    let site = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
-    let _running = start_held_request(&site.front, &site.shop, payment).await;
+    let protected = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
+    let _running = start_held_request(&protected.front, &protected.shop, payment).await;
 
-    let mut terminal = site.call(&format!("--timeout 1 {RESTART}"));
+    let mut terminal = protected.call(&format!("--timeout 1 {RESTART}"));
 
     assert_eq!(terminal.exit_code().await, Some(1));
     assert!(terminal.screen().contains("requests still run"));
@@ -415,19 +425,19 @@ async fn a_gauge_that_is_hidden_is_not_taken_for_zero() {
     let hidden = json!([{"suffix": "in_flight"}]);
     source["stats_config"] = json!({"stats_matcher": {"exclusion_list": {"patterns": hidden}}});
     let front = Front::own_envoy(&source).await;
-    let mut site = ProtectedShop { front, shop };
-    let running = start_held_request(&site.front, &site.shop, payment).await;
+    let mut protected = ProtectedShop { front, shop };
+    let running = start_held_request(&protected.front, &protected.shop, payment).await;
 
     // The payment is held, so the script must wait until its timeout, although `in_flight` is hidden.
-    let mut impatient = site.call(&format!("--cluster shop --timeout 5 {RESTART}"));
+    let mut impatient = protected.call(&format!("--cluster shop --timeout 5 {RESTART}"));
     assert_eq!(impatient.exit_code().await, Some(1));
     assert!(impatient.screen().contains("requests still run"));
 
     // The cluster's own gauges, under their other name, show the payment's end.
-    site.shop.release();
+    protected.shop.release();
     assert_eq!(running.finish().await.unwrap().status, 201);
-    let mut terminal = site.call(&format!("--cluster shop {RESTART}"));
-    assert!(terminal.finish(&mut site.shop).await.success());
+    let mut terminal = protected.call(&format!("--cluster shop {RESTART}"));
+    assert!(terminal.finish(&mut protected.shop).await.success());
     assert_eq!(terminal.systemctl_calls, ["restart"]);
 }
 

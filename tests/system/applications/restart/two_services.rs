@@ -18,12 +18,12 @@ const FALLBACK_NOTICE: &str = "can't count the payments of shop alone";
 #[tokio::test(flavor = "multi_thread")]
 async fn the_script_waits_only_for_the_payments_of_its_own_cluster() {
     let mut services = TwoServices::start(|_| {}).await;
-    let site = &mut services.site;
+    let protected = &mut services.protected;
 
-    assert_waits_for_running_payment(site).await;
+    assert_waits_for_running_payment(protected).await;
 
-    let _open = start_held_request(&site.front, &site.shop, stream).await;
-    assert_eq!(assert_restarts(site).await, "");
+    let _open = start_held_request(&protected.front, &protected.shop, stream).await;
+    assert_eq!(assert_restarts(protected).await, "");
 
     services.finish_other_payment().await;
 }
@@ -35,27 +35,27 @@ async fn the_script_waits_for_a_payment_that_is_connecting() {
         retry_until_connected(source);
     })
     .await;
-    let site = &mut services.site;
-    site.shop.stop().await;
-    let full_queue = listen_with_full_queue(site.shop.addr());
+    let protected = &mut services.protected;
+    protected.shop.stop().await;
+    let full_queue = listen_with_full_queue(protected.shop.addr());
 
     let key = unique_key();
-    let connecting = start_payment(&site.front, &key).await;
-    await_stat(&site.front, "cluster.shop.upstream_rq_pending_active").await;
-    assert_waits(site).await;
+    let connecting = start_payment(&protected.front, &key).await;
+    await_stat(&protected.front, "cluster.shop.upstream_rq_pending_active").await;
+    assert_waits(protected).await;
 
     drop(full_queue);
-    site.shop.start().await;
+    protected.shop.start().await;
     let status = connecting.finish().await.unwrap().status;
-    assert_eq!((status, site.shop.runs_of(&key)), (201, 1));
-    assert_restarts(site).await;
+    assert_eq!((status, protected.shop.runs_of(&key)), (201, 1));
+    assert_restarts(protected).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_script_waits_for_a_payment_between_two_retries() {
     let mut services = TwoServices::start(retry_until_connected).await;
 
-    let screen = assert_waits_between_retries(&mut services.site).await;
+    let screen = assert_waits_between_retries(&mut services.protected).await;
 
     assert!(!screen.contains(FALLBACK_NOTICE), "{screen}");
 }
@@ -70,7 +70,7 @@ async fn with_a_breaker_of_the_users_own_the_script_still_waits_between_two_retr
     })
     .await;
 
-    let screen = assert_waits_between_retries(&mut services.site).await;
+    let screen = assert_waits_between_retries(&mut services.protected).await;
 
     assert!(screen.contains(FALLBACK_NOTICE), "{screen}");
 }
@@ -82,12 +82,12 @@ async fn a_count_with_a_hidden_gauge_is_not_used() {
         source["stats_config"] = json!({"stats_matcher": {"exclusion_list": {"patterns": hidden}}});
     })
     .await;
-    let site = &mut services.site;
+    let protected = &mut services.protected;
 
-    let screen = assert_waits_for_running_payment(site).await;
+    let screen = assert_waits_for_running_payment(protected).await;
 
     assert!(screen.contains(FALLBACK_NOTICE), "{screen}");
-    assert_restarts(site).await;
+    assert_restarts(protected).await;
 }
 
 /// Each of the two clusters would overwrite the other's count.
@@ -98,14 +98,14 @@ async fn gauges_that_two_clusters_share_are_not_used() {
     })
     .await;
 
-    let screen = assert_waits(&mut services.site).await;
+    let screen = assert_waits(&mut services.protected).await;
 
     assert!(screen.contains(FALLBACK_NOTICE), "{screen}");
     services.finish_other_payment().await;
 }
 
 struct TwoServices {
-    site: ProtectedShop,
+    protected: ProtectedShop,
     billing: Shop,
     other_payment: Pending,
 }
@@ -130,7 +130,7 @@ impl TwoServices {
         let other_payment = start_held_request(&front, &billing, bill).await;
 
         Self {
-            site: ProtectedShop { front, shop },
+            protected: ProtectedShop { front, shop },
             billing,
             other_payment,
         }
@@ -145,40 +145,41 @@ impl TwoServices {
 }
 
 /// Returns the script's output, once the payment has ended.
-async fn assert_waits_for_running_payment(site: &mut ProtectedShop) -> String {
-    let running = start_held_request(&site.front, &site.shop, payment).await;
-    let screen = assert_waits(site).await;
+async fn assert_waits_for_running_payment(protected: &mut ProtectedShop) -> String {
+    let running = start_held_request(&protected.front, &protected.shop, payment).await;
+    let screen = assert_waits(protected).await;
 
-    site.shop.release();
+    protected.shop.release();
     assert_eq!(running.finish().await.unwrap().status, 201);
-    assert_eq!(site.shop.ledger().len(), 1);
+    assert_eq!(protected.shop.ledger().len(), 1);
     screen
 }
 
 /// Returns the output of the script that waited, once the payment has ended.
-async fn assert_waits_between_retries(site: &mut ProtectedShop) -> String {
-    site.shop.stop().await;
+async fn assert_waits_between_retries(protected: &mut ProtectedShop) -> String {
+    protected.shop.stop().await;
     let key = unique_key();
-    let retrying = start_payment(&site.front, &key).await;
-    await_stat(&site.front, "cluster.shop.upstream_rq_retry").await;
-    let screen = assert_waits(site).await;
+    let retrying = start_payment(&protected.front, &key).await;
+    await_stat(&protected.front, "cluster.shop.upstream_rq_retry").await;
+    let screen = assert_waits(protected).await;
 
-    site.shop.start().await;
+    protected.shop.start().await;
     let status = retrying.finish().await.unwrap().status;
-    assert_eq!((status, site.shop.runs_of(&key)), (201, 1));
-    assert_restarts(site).await;
+    assert_eq!((status, protected.shop.runs_of(&key)), (201, 1));
+    assert_restarts(protected).await;
     screen
 }
 
 /// Returns the script's output.
-async fn assert_waits(site: &mut ProtectedShop) -> String {
-    site.assert_fails(HASTY_RESTART, 1, "requests still run")
+async fn assert_waits(protected: &mut ProtectedShop) -> String {
+    protected
+        .assert_fails(HASTY_RESTART, 1, "requests still run")
         .await
 }
 
 /// Returns the script's output.
-async fn assert_restarts(site: &ProtectedShop) -> String {
-    let mut terminal = site.call(HASTY_RESTART);
+async fn assert_restarts(protected: &ProtectedShop) -> String {
+    let mut terminal = protected.call(HASTY_RESTART);
 
     assert_eq!(terminal.exit_code().await, Some(0), "{}", terminal.screen());
     terminal.screen()

@@ -13,10 +13,12 @@ pub enum Choice<'m> {
     Rule(&'m str),
 }
 
-pub fn choice<'m>(site: FilterPosition<'_>, levels: &Levels<'m>) -> Option<Choice<'m>> {
+pub fn choice<'m>(position: FilterPosition<'_>, levels: &Levels<'m>) -> Option<Choice<'m>> {
     let route = Route::from(levels[0]);
-    let runs = site.entry().is_none_or(|entry| entry.is_enabled(levels));
-    let obeys_metadata = site.config.route_metadata;
+    let runs = position
+        .entry()
+        .is_none_or(|entry| entry.is_enabled(levels));
+    let obeys_metadata = position.config.route_metadata;
 
     if !runs || (obeys_metadata && route.is_off()) {
         return Some(Choice::NoRule);

@@ -67,11 +67,11 @@ pub fn compare(old: FilterPosition<'_>, new: FilterPosition<'_>) -> Vec<Finding>
 }
 
 /// Whether a route makes a choice for requests that one of the rules may match.
-fn has_choice(site: FilterPosition<'_>, table: &Node, rules: &RuleSet<'_>) -> bool {
+fn has_choice(position: FilterPosition<'_>, table: &Node, rules: &RuleSet<'_>) -> bool {
     let mut has_choice = false;
 
-    route_table::walk(table, site.config, |visited| {
-        has_choice |= choice(site, &visited.levels).is_some()
+    route_table::walk(table, position.config, |visited| {
+        has_choice |= choice(position, &visited.levels).is_some()
             && visited.find_by_match(rules).0 != Overlap::No;
     });
     has_choice

@@ -95,7 +95,7 @@ fn spelled(node: &Node) -> Value {
     value
 }
 
-fn is_readable(site: FilterPosition<'_>, table: &Node) -> bool {
+fn is_readable(position: FilterPosition<'_>, table: &Node) -> bool {
     let has_template = |node: &Node| {
         let mut fields = ["match", "domains"].into_iter();
         fields.any(|name| {
@@ -106,7 +106,7 @@ fn is_readable(site: FilterPosition<'_>, table: &Node) -> bool {
 
     RouteTable::from(table).lists_all_routes()
         && table.get("vhost_header").is_none()
-        && !site.manager.node().flag("strip_matching_host_port")
+        && !position.manager.node().flag("strip_matching_host_port")
         && !table.any(&has_template)
 }
 
@@ -137,8 +137,12 @@ fn unsampled_routes(table: &NodeAtPath, config: &Config) -> Vec<Value> {
     routes
 }
 
-fn router<'m>(site: FilterPosition<'m>, table: &'m NodeAtPath, config: &'m Config) -> Router<'m> {
-    let ignores_port = site.manager.node().flag("strip_any_host_port")
+fn router<'m>(
+    position: FilterPosition<'m>,
+    table: &'m NodeAtPath,
+    config: &'m Config,
+) -> Router<'m> {
+    let ignores_port = position.manager.node().flag("strip_any_host_port")
         || table.node.flag("ignore_port_in_host_matching");
 
     Router::new(RouteTable::from(&table.node), config, ignores_port)
@@ -321,12 +325,12 @@ impl Candidate<'_, '_> {
 }
 
 fn candidates<'r, 'm>(
-    site: FilterPosition<'_>,
+    position: FilterPosition<'_>,
     routes: Vec<&'r ListedRoute<'m>>,
 ) -> Vec<Candidate<'r, 'm>> {
     let candidate = |route: &'r ListedRoute<'m>| Candidate {
         route,
-        choice: choice(site, &route.levels),
+        choice: choice(position, &route.levels),
         conditions: conditions(route),
     };
 

@@ -38,12 +38,12 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
     if headers.is_empty() {
         return;
     }
-    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
+    let Some(position) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
 
-    let way = PrecedingFilters::new(site);
-    let has_internal_callers = site.manager.has_internal_callers();
+    let way = PrecedingFilters::new(position);
+    let has_internal_callers = position.manager.has_internal_callers();
     let proven = rules_that_prove_callers(&way, config, &headers);
     let is_exposed = |rule: &Rule| !proven.contains(rule.name.as_str());
 

@@ -27,8 +27,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .collect();
 
     let table = FilterPosition::for_filter(manifest, filter, config)
-        .filter(|site| !may_route_other_target(*site))
-        .and_then(|site| site.manager.routes(manifest));
+        .filter(|position| !may_route_other_target(*position))
+        .and_then(|position| position.manager.routes(manifest));
     let destinations = table
         .as_ref()
         .and_then(|table| Destinations::new((&table.node).into(), config));
@@ -86,13 +86,16 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 /// Whether Envoy may choose the route by another method, host or path than the filter sees. The
 /// routes then don't tell whether a rule gets requests.
-fn may_route_other_target(site: FilterPosition<'_>) -> bool {
-    let is_routed_earlier = Effects::in_front(site)
+fn may_route_other_target(position: FilterPosition<'_>) -> bool {
+    let is_routed_earlier = Effects::in_front(position)
         .iter()
         .any(Effects::may_keep_route_of_changed_target);
-    let is_routed_later = Effects::for_filters(site.manifest, site.manager, &site.behind())
-        .iter()
-        .any(|effects| effects.on_target() != Change::No && !effects.filter.keeps_incoming_route());
+    let is_routed_later =
+        Effects::for_filters(position.manifest, position.manager, &position.behind())
+            .iter()
+            .any(|effects| {
+                effects.on_target() != Change::No && !effects.filter.keeps_incoming_route()
+            });
 
     is_routed_earlier || is_routed_later
 }

@@ -32,9 +32,9 @@ struct ChangedInput {
 /// Warns once of each filter in front that may change what the rules match, or take as the key, or
 /// fingerprint. A scope's header is meant to be set there.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    for site in FilterPosition::all(manifest, filter, config) {
-        let manager = site.manager;
-        let mut in_front = site.in_front();
+    for position in FilterPosition::all(manifest, filter, config) {
+        let manager = position.manager;
+        let mut in_front = position.in_front();
         // The transcoder has findings of its own.
         in_front.retain(|entry| !entry.is_transcoder());
 

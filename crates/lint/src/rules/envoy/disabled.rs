@@ -13,24 +13,28 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
 
-    for site in FilterPosition::all(manifest, filter, config) {
-        let Some(entry) = site.entry() else {
+    for position in FilterPosition::all(manifest, filter, config) {
+        let Some(entry) = position.entry() else {
             continue;
         };
 
         if entry.is_disabled_by_default().value {
-            check_for_enabling_route(site, entry, report);
+            check_for_enabling_route(position, entry, report);
         }
     }
 }
 
 /// Reports a filter that is disabled in its chain, unless a route enables it.
-fn check_for_enabling_route(site: FilterPosition<'_>, entry: HttpFilter<'_>, report: &mut Report) {
+fn check_for_enabling_route(
+    position: FilterPosition<'_>,
+    entry: HttpFilter<'_>,
+    report: &mut Report,
+) {
     const MESSAGE: &str = "the filter is disabled, so every request runs unprotected unless its route enables the filter";
     const ADVICE: &str = "remove `disabled` from the filter, or enable it in the typed_per_filter_config of the covered routes";
 
-    let at = (site.manager.path(), entry.is_disabled_by_default().span);
-    let tables = site.manager.possible_tables(site.manifest);
+    let at = (position.manager.path(), entry.is_disabled_by_default().span);
+    let tables = position.manager.possible_tables(position.manifest);
     if tables.is_empty() {
         let doubt = "the files don't show the routes";
         return report.warn_in_doubt(doubt, Code::FilterDisabled, at, MESSAGE, ADVICE);
@@ -38,7 +42,7 @@ fn check_for_enabling_route(site: FilterPosition<'_>, entry: HttpFilter<'_>, rep
 
     let mut is_enabled_by_route = false;
     for table in &tables {
-        route_table::walk(&table.node, site.config, |visited| {
+        route_table::walk(&table.node, position.config, |visited| {
             is_enabled_by_route |= entry.is_enabled(&visited.levels);
         });
     }

@@ -53,7 +53,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 fn check_path_normalization(
     manager: ConnectionManager<'_>,
-    site: Option<FilterPosition<'_>>,
+    position: Option<FilterPosition<'_>>,
     report: &mut Report,
 ) {
     const NORMALIZE: &str = "let Envoy normalize paths. This changes all paths, so that /a//b/../c \
@@ -83,7 +83,7 @@ fn check_path_normalization(
     let at = (manager.path(), first.span);
     let advice = with_lines(NORMALIZE, &assignments);
 
-    if site.is_some_and(are_detours_harmless) {
+    if position.is_some_and(are_detours_harmless) {
         let message = format!(
             "{unset}, so a client can write the same path in several spellings, such as /payments \
              and /static/../payments. Your rules cover all spellings, and your routes treat them \

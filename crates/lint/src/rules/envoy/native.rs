@@ -73,11 +73,11 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
     let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else {
         return;
     };
-    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
+    let Some(position) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
 
-    let before = site.in_front().into_iter().rev();
+    let before = position.in_front().into_iter().rev();
     let is_copied = before
         .take_while(|entry| !entry.has_jwt_providers())
         .flat_map(|entry| entry.filter_state_formats(CLAIMS_STATE))

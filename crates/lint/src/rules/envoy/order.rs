@@ -15,15 +15,15 @@ use crate::report::Report;
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
 
-    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
+    let Some(position) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
 
-    let manager = site.manager;
-    let before = site.in_front();
+    let manager = position.manager;
+    let before = position.in_front();
     let at = (
         filter.path.as_str(),
-        site.entry().map_or(Span::NONE, HttpFilter::span),
+        position.entry().map_or(Span::NONE, HttpFilter::span),
     );
 
     if before.iter().any(|entry| entry.kind() == "Router") {
@@ -35,8 +35,8 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         );
     }
 
-    for later in site.behind() {
-        check_later_filter(site, later, report);
+    for later in position.behind() {
+        check_later_filter(position, later, report);
     }
 
     for entry in before.iter().filter(|entry| entry.is_rate_limit()) {
@@ -48,7 +48,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
                 "{kind} is in front of the filter, so the rate limit also counts retries that get \
                  a stored response and never reach your service"
             ),
-            rate_limit_advice(site, *entry),
+            rate_limit_advice(position, *entry),
         );
     }
 
@@ -56,12 +56,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 /// Says how a rate limit gets behind the filter, in a way that keeps detached requests detached.
-fn rate_limit_advice(site: FilterPosition<'_>, limit: HttpFilter<'_>) -> String {
+fn rate_limit_advice(position: FilterPosition<'_>, limit: HttpFilter<'_>) -> String {
     const ACCEPT: &str = "accept this with the comment `# validate --allow filter-order`";
 
-    let remedy = if site.config.longest_execute_timeout().is_none() {
+    let remedy = if position.config.longest_execute_timeout().is_none() {
         "move it right before the router".to_owned()
-    } else if Hop::can_take_limit(site.manifest, site.manager, limit, site.config) {
+    } else if Hop::can_take_limit(position.manifest, position.manager, limit, position.config) {
         format!(
             "place it right before the router, and give --into the flag --vouch-for '{}' (for \
              `protect`, add that name to envoy.vouch_for). The idempotency filter is then inserted in \
@@ -80,15 +80,15 @@ fn rate_limit_advice(site: FilterPosition<'_>, limit: HttpFilter<'_>) -> String 
 
     format!(
         "{}. A limit per caller may stay in front of the filter. In that case, {ACCEPT}",
-        site.advise_move(&remedy, limit, MoveTo::BeforeRouter)
+        position.advise_move(&remedy, limit, MoveTo::BeforeRouter)
     )
 }
 
 /// Reports a filter behind the idempotency filter that replays must pass too.
-fn check_later_filter(site: FilterPosition<'_>, later: HttpFilter<'_>, report: &mut Report) {
+fn check_later_filter(position: FilterPosition<'_>, later: HttpFilter<'_>, report: &mut Report) {
     let kind = later.kind();
-    let at = (site.manager.path(), later.span());
-    let advise = |advice| site.advise_move(advice, later, MoveTo::OtherSide);
+    let at = (position.manager.path(), later.span());
+    let advise = |advice| position.advise_move(advice, later, MoveTo::OtherSide);
 
     if later.authenticates() {
         report.error(

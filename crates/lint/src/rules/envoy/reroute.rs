@@ -13,7 +13,7 @@ pub const REMEDY: &str = "put an envoy.filters.http.header_mutation without muta
 
 /// The chain of a filter, as far as it decides which route a request ends on.
 pub struct Rerouting<'m> {
-    site: FilterPosition<'m>,
+    position: FilterPosition<'m>,
     /// Whether the filter still sees the first route after an earlier filter has changed it. Envoy
     /// chooses the route anew only when a filter asks for it, which the Wasm module can't.
     /// The native module, a matcher and `HeaderMutation` do ask, the last two to find their
@@ -22,9 +22,9 @@ pub struct Rerouting<'m> {
 }
 
 impl<'m> Rerouting<'m> {
-    pub fn new(site: FilterPosition<'m>, filter: &Filter) -> Self {
+    pub fn new(position: FilterPosition<'m>, filter: &Filter) -> Self {
         Self {
-            site,
+            position,
             sees_first_route: !filter.is_native && filter.matcher.is_none(),
         }
     }
@@ -37,7 +37,7 @@ impl<'m> Rerouting<'m> {
             return Vec::new();
         }
 
-        let nearest_first = self.site.in_front().into_iter().rev();
+        let nearest_first = self.position.in_front().into_iter().rev();
         nearest_first
             .take_while(|entry| !entry.is_header_mutation() || entry.is_disabled_by_default().value)
             .filter(|entry| self.may_reroute(*entry))
@@ -48,7 +48,7 @@ impl<'m> Rerouting<'m> {
     /// where it then runs unprotected too.
     fn unprotected_rerouter(&self, visited: &VisitedRoute<'_, '_>) -> Option<HttpFilter<'m>> {
         let mut filters = self.harmful_in_front(visited)?;
-        filters.extend(self.site.behind());
+        filters.extend(self.position.behind());
 
         filters.into_iter().find(|entry| {
             self.may_reroute(*entry)
@@ -61,14 +61,14 @@ impl<'m> Rerouting<'m> {
     /// the idempotency filter is on for the route.
     fn harmful_in_front(&self, visited: &VisitedRoute<'_, '_>) -> Option<Vec<HttpFilter<'m>>> {
         let is_enabled = |entry: &HttpFilter<'m>| entry.is_enabled(&visited.levels);
-        let mut in_front = self.site.in_front();
+        let mut in_front = self.position.in_front();
 
         // Envoy picks the filters by the first route.
-        if !is_enabled(&self.site.entry()?) {
+        if !is_enabled(&self.position.entry()?) {
             return Some(in_front);
         }
 
-        if !(self.site.config.route_metadata && visited.route().is_off()) {
+        if !(self.position.config.route_metadata && visited.route().is_off()) {
             return None;
         }
 
@@ -85,18 +85,18 @@ impl<'m> Rerouting<'m> {
     }
 
     fn may_reroute(&self, entry: HttpFilter<'m>) -> bool {
-        entry.may_reroute() && !self.site.is_reader(entry)
+        entry.may_reroute() && !self.position.is_reader(entry)
     }
 }
 
 /// Reports the filters that change the route, so that the settings of one route apply to a request
 /// that takes another.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
+    let Some(position) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
-    let rerouting = Rerouting::new(site, filter);
-    let manager = site.manager;
+    let rerouting = Rerouting::new(position, filter);
+    let manager = position.manager;
 
     let table = manager.routes(manifest);
     if let Some(table) = &table {

@@ -59,15 +59,15 @@ struct Unguarded<'a> {
 impl<'a> RetryCheck<'a> {
     /// A check of the router in the filter's own chain.
     pub fn for_clients(manifest: &'a Manifest, filter: &'a Filter, config: &'a Config) -> Self {
-        let site = FilterPosition::for_filter(manifest, filter, config);
+        let position = FilterPosition::for_filter(manifest, filter, config);
 
         Self {
             manifest,
             filter,
             config,
-            manager: site.map(|site| site.manager),
-            control: site.map_or(RetryControl::None, RetryControl::behind),
-            header_sources: site
+            manager: position.map(|position| position.manager),
+            control: position.map_or(RetryControl::None, RetryControl::behind),
+            header_sources: position
                 .map(FilterPosition::retry_header_sources)
                 .unwrap_or_default(),
             router: Router::ForClients,

@@ -20,11 +20,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
         return;
     };
-    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
+    let Some(position) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
 
-    let entry = site.entry();
+    let entry = position.entry();
     let rules = RuleSet::new(config);
     let is_by_path = LazyCell::new(|| skips_paths(matcher));
     let redirect_advice = LazyCell::new(|| {
@@ -33,10 +33,10 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             return Some("remove header_prefix, or the route's internal redirect");
         }
 
-        advice_on_redirects(matcher, Effects::on_redirect_header(site))
+        advice_on_redirects(matcher, Effects::on_redirect_header(position))
     });
 
-    for table in site.manager.possible_tables(manifest) {
+    for table in position.manager.possible_tables(manifest) {
         route_table::walk(&table.node, config, |visited| {
             let route = visited.route();
             let at = (table.path.as_str(), route.span());

@@ -69,13 +69,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         report,
     };
 
-    let site = FilterPosition::for_filter(manifest, filter, config);
-    if let Some(site) = site {
-        check.check_later_filters(site);
-        check.check_earlier_filters(filter, site);
+    let position = FilterPosition::for_filter(manifest, filter, config);
+    if let Some(position) = position {
+        check.check_later_filters(position);
+        check.check_earlier_filters(filter, position);
     }
 
-    if let Some(table) = site.and_then(|site| site.manager.routes(manifest)) {
+    if let Some(table) = position.and_then(|position| position.manager.routes(manifest)) {
         check.check_table((&table.node).into(), &table.path);
         return;
     }
@@ -116,9 +116,9 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Reports the filters behind the idempotency filter, which a direct execution skips.
-    fn check_later_filters(&mut self, site: FilterPosition<'_>) {
-        let manager = site.manager;
-        for later in &site.behind() {
+    fn check_later_filters(&mut self, position: FilterPosition<'_>) {
+        let manager = position.manager;
+        for later in &position.behind() {
             if later.is_router() || later.belongs_to_retry_guard() {
                 continue;
             }
@@ -129,7 +129,7 @@ impl Check<'_> {
                 Code::DirectFilters,
                 (manager.path(), later.span()),
                 format!("{kind} is behind the filter: a direct execution reaches the service without passing it"),
-                site.advise_move(advice, *later, MoveTo::OtherSide),
+                position.advise_move(advice, *later, MoveTo::OtherSide),
             );
         }
 
@@ -141,9 +141,9 @@ impl Check<'_> {
     }
 
     /// Reports the filters in front whose choice of a route or a host a direct execution ignores.
-    fn check_earlier_filters(&mut self, filter: &Filter, site: FilterPosition<'_>) {
-        let manager = site.manager;
-        for earlier in Rerouting::new(site, filter).unnoticed() {
+    fn check_earlier_filters(&mut self, filter: &Filter, position: FilterPosition<'_>) {
+        let manager = position.manager;
+        for earlier in Rerouting::new(position, filter).unnoticed() {
             let kind = earlier.kind();
             self.report.error(
                 Code::DirectRoute,
@@ -153,7 +153,7 @@ impl Check<'_> {
             );
         }
 
-        for earlier in site.in_front() {
+        for earlier in position.in_front() {
             if earlier.contains_type(".StatefulSession") {
                 self.report.error(
                     Code::DirectSkips,

@@ -11,21 +11,21 @@ use crate::rules::envoy::matcher;
 
 /// Finds why calls of `rules` don't pass the Lua filter right behind the idempotency filter.
 /// `None` if they do, or don't need to.
-pub fn fault(site: FilterPosition<'_>, rules: RulePredicate<'_>) -> Option<Fault> {
+pub fn fault(position: FilterPosition<'_>, rules: RulePredicate<'_>) -> Option<Fault> {
     let FilterPosition {
         manifest,
         manager,
         config,
         ..
-    } = site;
+    } = position;
 
-    if takes_only_grpc_web(site) {
+    if takes_only_grpc_web(position) {
         return None;
     }
 
-    let before = site.in_front();
-    let filter = site.entry()?;
-    let behind = site.behind();
+    let before = position.in_front();
+    let filter = position.entry()?;
+    let behind = position.behind();
 
     let Some((distance, entry)) = behind
         .iter()
@@ -49,10 +49,10 @@ pub fn fault(site: FilterPosition<'_>, rules: RulePredicate<'_>) -> Option<Fault
 
 /// Whether gRPC-Web is the only way for a call to reach the filter, since plain gRPC needs HTTP/2
 /// or a bridge. Envoy's own answer to gRPC-Web keeps its body, so it needs no Lua filter.
-fn takes_only_grpc_web(site: FilterPosition<'_>) -> bool {
-    let entries = site.manager.http_filters();
-    site.manager.accepts_only_http1()
-        && site
+fn takes_only_grpc_web(position: FilterPosition<'_>) -> bool {
+    let entries = position.manager.http_filters();
+    position.manager.accepts_only_http1()
+        && position
             .in_front()
             .iter()
             .any(|entry| entry.kind() == "GrpcWeb")

@@ -17,15 +17,15 @@ const BRIDGES: [&str; 2] = ["grpc_http1_reverse_bridge", "grpc_json_reverse_tran
 
 /// Reports the clusters that get protected gRPC calls and speak only HTTP/1.1, or that follow the
 /// client's protocol under a `detached_direct` rule.
-pub fn check_routes(site: FilterPosition<'_>, report: &mut Report) {
+pub fn check_routes(position: FilterPosition<'_>, report: &mut Report) {
     let FilterPosition {
         manifest,
         manager,
         config,
         ..
-    } = site;
+    } = position;
 
-    let mut behind = site.behind().into_iter();
+    let mut behind = position.behind().into_iter();
     if behind.any(|entry| BRIDGES.iter().any(|bridge| entry.mentions(bridge))) {
         return;
     }

@@ -22,20 +22,22 @@ pub use self::mesh::check_envoy_gateway;
 
 /// Runs the gRPC checks for each chain that has the filter, or else for its mesh resources.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let sites = FilterPosition::all(manifest, filter, config);
-    for site in &sites {
-        refused::check(*site, report);
-        transcoder::check(*site, report);
+    let positions = FilterPosition::all(manifest, filter, config);
+    for position in &positions {
+        refused::check(*position, report);
+        transcoder::check(*position, report);
     }
 
     if filter.host == Host::None || !config.protects_grpc() {
         return;
     }
 
-    for site in sites {
-        check_grpc_web(site, report);
-        http2::check_routes(site, report);
-        lua::check(filter, config, report, |rules| chain::fault(site, rules));
+    for position in positions {
+        check_grpc_web(position, report);
+        http2::check_routes(position, report);
+        lua::check(filter, config, report, |rules| {
+            chain::fault(position, rules)
+        });
     }
 
     if filter.chain.is_none() && filter.host != Host::EnvoyGateway {
@@ -48,14 +50,14 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 /// Warns of `grpc_web` behind the filter.
-fn check_grpc_web(site: FilterPosition<'_>, report: &mut Report) {
-    for entry in site.behind() {
+fn check_grpc_web(position: FilterPosition<'_>, report: &mut Report) {
+    for entry in position.behind() {
         if entry.kind() == "GrpcWeb" {
             report.warn(
                 Code::GrpcWeb,
-                (site.manager.path(), entry.span()),
+                (position.manager.path(), entry.span()),
                 "grpc_web is behind the filter, which refuses the covered calls of browsers",
-                site.advise_move(
+                position.advise_move(
                     "put grpc_web before the idempotency filter",
                     entry,
                     MoveTo::OtherSide,

@@ -61,22 +61,27 @@ pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Opti
 
 /// Warns if a filter of the chain makes gRPC calls of other requests, and a rule refuses those
 /// calls.
-pub fn check(site: FilterPosition<'_>, report: &mut Report) {
+pub fn check(position: FilterPosition<'_>, report: &mut Report) {
     // The filter knows gRPC-Web by its content-type, also before it is translated.
-    let mut later_web = site.behind();
+    let mut later_web = position.behind();
     later_web.retain(|entry| entry.is_extension("grpc_web"));
 
-    for entry in site.in_front().into_iter().chain(later_web) {
+    for entry in position.in_front().into_iter().chain(later_web) {
         if let Some((name, code)) = TRANSLATORS
             .into_iter()
             .find(|(name, _)| entry.is_extension(name))
-            && let Some(rule) = rule_refusing_any_call(site.config)
+            && let Some(rule) = rule_refusing_any_call(position.config)
         {
             let message = format!(
                 "the chain has {name}, and rule {} refuses every gRPC call that it covers",
                 rule.name
             );
-            report.warn(code, (site.manager.path(), entry.span()), message, ADVICE);
+            report.warn(
+                code,
+                (position.manager.path(), entry.span()),
+                message,
+                ADVICE,
+            );
         }
     }
 }

@@ -16,13 +16,13 @@ const MOVE_BEHIND: &str =
     "put the transcoder behind the idempotency filter, and let a rule cover the API's own paths";
 
 /// Warns of the rules that miss JSON calls.
-pub fn check(site: FilterPosition<'_>, report: &mut Report) {
+pub fn check(position: FilterPosition<'_>, report: &mut Report) {
     let FilterPosition {
         manifest,
         manager,
         config,
         ..
-    } = site;
+    } = position;
 
     for (index, entry) in manager.http_filters().into_iter().enumerate() {
         if !entry.is_transcoder() {
@@ -35,14 +35,14 @@ pub fn check(site: FilterPosition<'_>, report: &mut Report) {
             .partition(|rule| is_for_methods(rule, &services));
         let at = (manager.path(), entry.span());
 
-        if index < site.in_front().len() {
+        if index < position.in_front().len() {
             let is_narrow = for_api
                 .iter()
                 .any(|rule| !rule.matcher.path.beginning().is_empty());
             if config.protects_grpc() || is_narrow {
                 let message = "the transcoder is in front of the filter, which sees gRPC calls to /PACKAGE.SERVICE/METHOD: a rule \
                                for the API's own paths protects nothing";
-                let advice = site.advise_move(MOVE_BEHIND, entry, MoveTo::OtherSide);
+                let advice = position.advise_move(MOVE_BEHIND, entry, MoveTo::OtherSide);
                 report.warn(Code::GrpcTranscoder, at, message, advice);
             }
             continue;

@@ -23,12 +23,12 @@ pub fn position(
     let mut reader_places = manifest.places(reader).into_iter();
     let reader_place = reader_places.find(|(chain, _)| *chain == filter_chain)?;
 
-    let site = FilterPosition::at(manifest, place, config)?;
-    let reader_site = FilterPosition::at(manifest, reader_place, config)?;
-    let manager = site.manager;
-    let reader_entry = reader_site.entry()?;
-    let filter_entry = site.entry()?;
-    let Some(entries_between) = site.filters_since(reader_site) else {
+    let position = FilterPosition::at(manifest, place, config)?;
+    let reader_position = FilterPosition::at(manifest, reader_place, config)?;
+    let manager = position.manager;
+    let reader_entry = reader_position.entry()?;
+    let filter_entry = position.entry()?;
+    let Some(entries_between) = position.filters_since(reader_position) else {
         return Some(ReaderPosition::Behind(
             reader_entry.span(),
             "put the reader right before the filter",
@@ -64,7 +64,7 @@ pub fn position(
     for entry in entries_between {
         let mut neighbor = Between::from_entry(entry, manager.path());
         let runs = routes.is_empty() || routes.iter().any(|levels| entry.is_enabled(levels));
-        if !runs || site.is_reader(entry) {
+        if !runs || position.is_reader(entry) {
             neighbor.effect = Effect::None;
         }
         between.push(neighbor);
@@ -89,12 +89,12 @@ fn matcher_json(instance: &Filter) -> Option<serde_json::Value> {
 }
 
 /// Why a reader may be in front of the filter although the file shows none.
-pub fn uncertainty(site: FilterPosition<'_>) -> Option<String> {
-    if site.manager.is_bare_list() {
+pub fn uncertainty(position: FilterPosition<'_>) -> Option<String> {
+    if position.manager.is_bare_list() {
         return Some("this list of filters may be only a part of the chain".to_owned());
     }
 
-    let name = site
+    let name = position
         .in_front()
         .into_iter()
         .find(|entry| entry.is_discovered())?

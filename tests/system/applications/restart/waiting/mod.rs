@@ -62,11 +62,11 @@ mod longest {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_crash_loop_of_15_seconds_fails_no_order() {
-        for site in [
+        for protected in [
             ProtectedShop::behind_run_with(&waiting()).await,
             ProtectedShop::behind_protect(&waiting()).await,
         ] {
-            deploy_broken_release(site, CRASH_LOOP)
+            deploy_broken_release(protected, CRASH_LOOP)
                 .await
                 .assert_all_paid_once();
         }
@@ -74,8 +74,8 @@ mod longest {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn without_the_setting_a_crash_loop_fails_orders() {
-        let site = ProtectedShop::behind_run_with(&json!({})).await;
-        assert_orders_failed(&deploy_broken_release(site, CRASH_LOOP).await);
+        let protected = ProtectedShop::behind_run_with(&json!({})).await;
+        assert_orders_failed(&deploy_broken_release(protected, CRASH_LOOP).await);
     }
 }
 
@@ -85,32 +85,32 @@ fn waiting() -> Value {
 }
 
 /// Each start takes longer than the clients keep retrying.
-async fn restart(mut site: ProtectedShop, restarts: usize) -> Tally {
-    site.shop.slow_down_starts();
-    let command = page::restart_command(&site.front, site.shop.addr());
-    let load = Load::impatient(site.front.addr());
+async fn restart(mut protected: ProtectedShop, restarts: usize) -> Tally {
+    protected.shop.slow_down_starts();
+    let command = page::restart_command(&protected.front, protected.shop.addr());
+    let load = Load::impatient(protected.front.addr());
 
-    restart_repeatedly(load, &mut site.shop, &command, restarts).await
+    restart_repeatedly(load, &mut protected.shop, &command, restarts).await
 }
 
 /// Deploys a release that listens and then crashes, and rolls it back after `crash_loop`.
-async fn deploy_broken_release(mut site: ProtectedShop, crash_loop: Duration) -> Tally {
-    let load = Load::impatient(site.front.addr());
+async fn deploy_broken_release(mut protected: ProtectedShop, crash_loop: Duration) -> Tally {
+    let load = Load::impatient(protected.front.addr());
     load.go_on().await;
 
-    let mut terminal = site.begin_restart().await;
-    site.shop.stop().await;
+    let mut terminal = protected.begin_restart().await;
+    protected.shop.stop().await;
     terminal.finish_systemctl_call();
-    let crashes = site.shop.crash_in_a_loop(crash_loop).await;
+    let crashes = protected.shop.crash_in_a_loop(crash_loop).await;
     println!("crashes: {crashes}");
-    site.shop.spawn();
+    protected.shop.spawn();
 
     assert_eq!(terminal.exit_code().await, Some(0));
     // If the loop outlasts the wait, the script says so, and the clients' retries wait again.
     for line in terminal.screen().lines() {
         assert!(line.contains("waited in vain"), "{line}");
     }
-    load.finish(&[&site.shop]).await
+    load.finish(&[&protected.shop]).await
 }
 
 /// The pause alone loses orders, although it blocks none.

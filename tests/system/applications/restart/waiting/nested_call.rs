@@ -18,8 +18,8 @@ async fn it_runs_once_if_its_call_waits_in_vain() {
     assert_runs_once(&ProtectedShop::behind_run_with(&short_wait).await).await;
 }
 
-async fn assert_runs_once(site: &ProtectedShop) {
-    let ProtectedShop { front, shop } = site;
+async fn assert_runs_once(protected: &ProtectedShop) {
+    let ProtectedShop { front, shop } = protected;
     shop.call_back_through(front.addr());
 
     for pause in [Pause::PaymentsOnly, Pause::MaintenanceMode] {

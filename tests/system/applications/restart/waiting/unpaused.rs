@@ -89,19 +89,19 @@ mod longest {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn without_the_setting_a_restart_and_a_crash_loop_fail_their_orders() {
-        for mut site in [
+        for mut protected in [
             ProtectedShop::behind_run_with(&json!({})).await,
             ProtectedShop::behind_protect(&json!({})).await,
         ] {
-            site.shop.stop().await;
-            let orders = Orders::place(site.front.addr(), ORDERS);
-            assert_eq!(orders.finish(&site.shop).await.failed, ORDERS);
+            protected.shop.stop().await;
+            let orders = Orders::place(protected.front.addr(), ORDERS);
+            assert_eq!(orders.finish(&protected.shop).await.failed, ORDERS);
 
             for count in [1, ORDERS] {
-                let orders = Orders::place(site.front.addr(), count);
-                site.shop.crash_in_a_loop(Duration::from_secs(3)).await;
+                let orders = Orders::place(protected.front.addr(), count);
+                protected.shop.crash_in_a_loop(Duration::from_secs(3)).await;
 
-                let tally = orders.finish(&site.shop).await;
+                let tally = orders.finish(&protected.shop).await;
                 assert_eq!(tally.failed + tally.blocked, count, "{tally:?}");
             }
         }
@@ -111,67 +111,70 @@ mod longest {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_sudden_and_long_crash_loop_runs_nothing_twice() {
         for rule_patch in [waiting(), json!({})] {
-            let mut site = ProtectedShop::behind_protect(&rule_patch).await;
-            let load = Load::impatient(site.front.addr());
+            let mut protected = ProtectedShop::behind_protect(&rule_patch).await;
+            let load = Load::impatient(protected.front.addr());
             load.go_on().await;
 
-            site.shop.stop().await;
-            site.shop.crash_in_a_loop(Duration::from_secs(12)).await;
-            site.shop.spawn();
+            protected.shop.stop().await;
+            protected
+                .shop
+                .crash_in_a_loop(Duration::from_secs(12))
+                .await;
+            protected.shop.spawn();
 
-            assert_none_ran_in_vain(&load.finish(&[&site.shop]).await);
+            assert_none_ran_in_vain(&load.finish(&[&protected.shop]).await);
         }
     }
 }
 
-async fn assert_survives_restart(mut site: ProtectedShop) {
-    let orders = stop_and_let_wait(&mut site, ORDERS).await;
-    let load = Load::impatient(site.front.addr());
+async fn assert_survives_restart(mut protected: ProtectedShop) {
+    let orders = stop_and_let_wait(&mut protected, ORDERS).await;
+    let load = Load::impatient(protected.front.addr());
 
-    site.shop.slow_down_starts();
-    site.shop.spawn();
+    protected.shop.slow_down_starts();
+    protected.shop.spawn();
 
-    orders.finish(&site.shop).await.assert_all_paid_once();
-    load.finish(&[&site.shop]).await.assert_all_paid_once();
+    orders.finish(&protected.shop).await.assert_all_paid_once();
+    load.finish(&[&protected.shop]).await.assert_all_paid_once();
 }
 
-async fn assert_survives_busy_crash_loop(mut site: ProtectedShop) {
-    let orders = stop_and_let_wait(&mut site, ORDERS).await;
-    crash_with_a_queued_request(&mut site).await;
+async fn assert_survives_busy_crash_loop(mut protected: ProtectedShop) {
+    let orders = stop_and_let_wait(&mut protected, ORDERS).await;
+    crash_with_a_queued_request(&mut protected).await;
 
-    let load = Load::impatient(site.front.addr());
-    crash_with_a_queued_request(&mut site).await;
-    site.shop.spawn();
+    let load = Load::impatient(protected.front.addr());
+    crash_with_a_queued_request(&mut protected).await;
+    protected.shop.spawn();
 
-    orders.finish(&site.shop).await.assert_all_paid_once();
-    assert_none_ran_in_vain(&load.finish(&[&site.shop]).await);
+    orders.finish(&protected.shop).await.assert_all_paid_once();
+    assert_none_ran_in_vain(&load.finish(&[&protected.shop]).await);
 }
 
-async fn assert_survives_quiet_crash_loop(mut site: ProtectedShop) {
-    let order = stop_and_let_wait(&mut site, 1).await;
+async fn assert_survives_quiet_crash_loop(mut protected: ProtectedShop) {
+    let order = stop_and_let_wait(&mut protected, 1).await;
 
     for _ in 0..2 {
-        crash_with_a_queued_request(&mut site).await;
+        crash_with_a_queued_request(&mut protected).await;
     }
-    site.shop.spawn();
+    protected.shop.spawn();
 
-    order.finish(&site.shop).await.assert_all_paid_once();
+    order.finish(&protected.shop).await.assert_all_paid_once();
 }
 
-async fn stop_and_let_wait(site: &mut ProtectedShop, count: usize) -> Orders {
-    site.shop.stop().await;
-    let orders = Orders::place(site.front.addr(), count);
+async fn stop_and_let_wait(protected: &mut ProtectedShop, count: usize) -> Orders {
+    protected.shop.stop().await;
+    let orders = Orders::place(protected.front.addr(), count);
 
     eventually("the orders wait", async || {
-        site.front.metric("waiting_for_service").await == count
+        protected.front.metric("waiting_for_service").await == count
     })
     .await;
     orders
 }
 
 /// The crash resets that request, which would block a payment.
-async fn crash_with_a_queued_request(site: &mut ProtectedShop) {
-    let ProtectedShop { front, shop } = site;
+async fn crash_with_a_queued_request(protected: &mut ProtectedShop) {
+    let ProtectedShop { front, shop } = protected;
     let requests = format!("cluster.{}.upstream_rq_active", front.cluster());
 
     shop.crash_when(async || front.stat(&requests).await > 0)

@@ -30,7 +30,7 @@ fn each_kept_setting_occurs_in_a_detached_case() {
 
     let mut missing = Vec::new();
     for row in TABLE.iter().filter(|row| is_kept(row)) {
-        let entries = row.names.iter().map(|name| (row.place, *name));
+        let entries = row.names.iter().map(|name| (row.message, *name));
         missing.extend(entries.filter(|entry| !used.0.contains(entry)));
     }
 
@@ -40,7 +40,7 @@ fn each_kept_setting_occurs_in_a_detached_case() {
 fn is_kept(row: &Row) -> bool {
     // The rows of these places are no settings themselves. They list what makes any setting lost.
     let counts_anywhere = matches!(
-        row.place,
+        row.message,
         ApiMessage::AnyField
             | ApiMessage::AnyType
             | ApiMessage::AnyText
@@ -48,7 +48,7 @@ fn is_kept(row: &Row) -> bool {
             | ApiMessage::Attribute
     );
     let is_lost = match row.class {
-        Class::Needs(Source::Router) => row.place != ApiMessage::Command,
+        Class::Needs(Source::Router) => row.message != ApiMessage::Command,
         Class::Needs(source) | Class::NeedsBehind(source) => {
             matches!(source, Source::Connection | Source::EarlierState)
         }
@@ -86,12 +86,12 @@ impl Used {
         }
 
         let filters = items(&manager["http_filters"]);
-        let mut place = ApiMessage::FilterInFront;
+        let mut api_message = ApiMessage::FilterInFront;
         for filter in filters {
             if FIRST_BEHIND.contains(&package(filter)) {
-                place = ApiMessage::FilterBehind;
+                api_message = ApiMessage::FilterBehind;
             }
-            self.configured(place, package(filter), filter);
+            self.configured(api_message, package(filter), filter);
         }
 
         let router = &filters.last().unwrap()["typed_config"];
@@ -147,9 +147,9 @@ impl Used {
     }
 
     /// Records the fields of a message, and follows the table into their values.
-    fn fields(&mut self, place: ApiMessage, message: &Value) {
+    fn fields(&mut self, api_message: ApiMessage, message: &Value) {
         for (name, value) in message.as_object().into_iter().flatten() {
-            match self.name(place, name) {
+            match self.name(api_message, name) {
                 Some(Class::Inside(inner)) => {
                     self.fields(inner, value);
                     for item in items(value) {
@@ -170,22 +170,22 @@ impl Used {
         }
     }
 
-    fn extension(&mut self, place: ApiMessage, extension: &Value) {
+    fn extension(&mut self, api_message: ApiMessage, extension: &Value) {
         let kind = type_url(extension).rsplit('.').next().unwrap();
-        self.configured(place, kind, extension);
+        self.configured(api_message, kind, extension);
     }
 
     /// Records an extension under this name, and follows the table into its settings.
-    fn configured(&mut self, place: ApiMessage, name: &str, extension: &Value) {
-        if let Some(Class::ConfigIn(inner)) = self.name(place, name) {
+    fn configured(&mut self, api_message: ApiMessage, name: &str, extension: &Value) {
+        if let Some(Class::ConfigIn(inner)) = self.name(api_message, name) {
             self.fields(inner, &extension["typed_config"]);
         }
     }
 
     /// Records the name if the table has it at this place, and returns its class.
-    fn name(&mut self, place: ApiMessage, name: &str) -> Option<Class> {
-        let entry = place.look_up(name)?;
-        self.0.push((place, entry.name));
+    fn name(&mut self, api_message: ApiMessage, name: &str) -> Option<Class> {
+        let entry = api_message.look_up(name)?;
+        self.0.push((api_message, entry.name));
         Some(entry.class)
     }
 }

@@ -109,11 +109,11 @@ fn report_removals(new: &Set, old: &[Instance<'_>], reports: &mut [Report]) -> B
 
     let mut removed = BTreeSet::new();
     for (index, instance) in old.iter().enumerate() {
-        if let Some(site) = instance.site()
-            && let Some(&(group, manifest, manager)) = unprotected.get(&site.manager.id())
+        if let Some(position) = instance.position()
+            && let Some(&(group, manifest, manager)) = unprotected.get(&position.manager.id())
             && let Some(report) = reports.get_mut(group)
         {
-            listener::report_removal(site, manifest, manager, report);
+            listener::report_removal(position, manifest, manager, report);
             removed.insert(index);
         }
     }
@@ -173,7 +173,7 @@ fn is_harmless_copy(instance: &Instance<'_>, old: &[Instance<'_>]) -> bool {
     let Some(original) = old.iter().find(|old| old.name() == instance.name()) else {
         return false;
     };
-    if original.site().is_none() || instance.site().is_none() {
+    if original.position().is_none() || instance.position().is_none() {
         return false;
     }
 
@@ -233,7 +233,7 @@ impl Instance<'_> {
     }
 
     /// `None` if the configuration is invalid, or the files don't show the filter's chain.
-    fn site(&self) -> Option<FilterPosition<'_>> {
+    fn position(&self) -> Option<FilterPosition<'_>> {
         FilterPosition::for_filter(self.manifest, self.filter, self.config.as_ref()?)
     }
 
@@ -435,7 +435,7 @@ fn report_changes(
         .map(|change| to_finding(change, new.filter, after))
         .collect();
 
-    if let (Some(old), Some(new)) = (old.site(), new.site()) {
+    if let (Some(old), Some(new)) = (old.position(), new.position()) {
         let mut of_listener = Report::default();
         listener::compare(old, new, &mut of_listener);
         findings.extend(of_listener.findings);

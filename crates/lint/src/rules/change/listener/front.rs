@@ -13,7 +13,7 @@ use super::tokens::Verifier;
 
 /// What a listener has in front of the filter.
 pub struct Front<'m> {
-    pub site: FilterPosition<'m>,
+    pub position: FilterPosition<'m>,
     /// Has the rules that made the records.
     pub config: &'m Config,
     /// The routes to take into account.
@@ -31,8 +31,8 @@ pub struct FrontFilter<'m> {
 }
 
 impl<'m> Front<'m> {
-    pub fn new(site: FilterPosition<'m>, config: &'m Config, tables: &'m [NodeAtPath]) -> Self {
-        let all_effects = Effects::in_front(site);
+    pub fn new(position: FilterPosition<'m>, config: &'m Config, tables: &'m [NodeAtPath]) -> Self {
+        let all_effects = Effects::in_front(position);
 
         // Then a rule's `match` doesn't say with which path its requests pass a filter.
         let names_rule = |node: &Node| Route::from(node).named_rule().is_some();
@@ -59,7 +59,7 @@ impl<'m> Front<'m> {
         }
 
         Self {
-            site,
+            position,
             config,
             tables,
             filters,

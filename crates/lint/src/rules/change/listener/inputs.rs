@@ -122,8 +122,8 @@ pub fn compare(old: FilterPosition<'_>, new: FilterPosition<'_>, report: &mut Re
     }
 }
 
-const fn is_dump(site: FilterPosition<'_>) -> bool {
-    matches!(site.manifest.kind, FileKind::ConfigDump)
+const fn is_dump(position: FilterPosition<'_>) -> bool {
+    matches!(position.manifest.kind, FileKind::ConfigDump)
 }
 
 impl Rewrite {
@@ -145,8 +145,8 @@ impl Rewrite {
     }
 
     /// `None` if the value is no boolean, such as a template's variable.
-    fn is_on(&self, site: FilterPosition<'_>) -> Option<bool> {
-        match site.manager.node().get(self.setting) {
+    fn is_on(&self, position: FilterPosition<'_>) -> Option<bool> {
+        match position.manager.node().get(self.setting) {
             Some(value) => value.to_json().as_bool(),
             None => Some(false),
         }
@@ -166,14 +166,17 @@ impl Rewrite {
         false
     }
 
-    fn report(&self, rule: &Rule, site: FilterPosition<'_>, report: &mut Report) {
+    fn report(&self, rule: &Rule, position: FilterPosition<'_>, report: &mut Report) {
         let Self {
             setting, trigger, ..
         } = self;
 
         report.error(
             Code::ChangedScope,
-            (site.manager.path(), site.manager.node().span_at(&[setting])),
+            (
+                position.manager.path(),
+                position.manager.node().span_at(&[setting]),
+            ),
             format!(
                 "the change of {setting} gives another scope to requests of rule {} whose URL has \
                  {trigger}, so retries of earlier requests would run again",
@@ -214,7 +217,7 @@ fn changed_steps<'s>(before: &'s [Step], after: &'s [Step]) -> Vec<&'s Step> {
     changed
 }
 
-fn warning(site: FilterPosition<'_>, dependency: Dependency, names: &str) -> Finding {
+fn warning(position: FilterPosition<'_>, dependency: Dependency, names: &str) -> Finding {
     let input = dependency.input.name();
     let result = match dependency.input {
         Input::Scope | Input::Key => "run again",
@@ -241,7 +244,7 @@ fn warning(site: FilterPosition<'_>, dependency: Dependency, names: &str) -> Fin
     let mut finding = Finding::new(
         Severity::Warning,
         dependency.input.code(),
-        (site.manager.path(), site.manager.span()),
+        (position.manager.path(), position.manager.span()),
         message,
         advice.to_owned(),
     );

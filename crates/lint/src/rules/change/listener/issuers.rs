@@ -76,7 +76,7 @@ fn issuers<'f>(front: &'f Front<'_>, reader: Reader<'_>) -> Option<BTreeSet<&'f 
 
 /// It names no issuer, because that is a part of the scope.
 fn finding(front: &Front<'_>, rule: &Rule) -> Finding {
-    let manager = front.site.manager;
+    let manager = front.position.manager;
 
     let mut finding = Finding::new(
         Severity::Error,

@@ -147,22 +147,22 @@ fn path_condition(route: Route<'_>) -> Value {
     fields
 }
 
-fn covered_routes(site: FilterPosition<'_>) -> CoveredRoutes<'_> {
+fn covered_routes(position: FilterPosition<'_>) -> CoveredRoutes<'_> {
     let mut routes = CoveredRoutes::new();
-    let Some(table) = site.manager.routes(site.manifest) else {
+    let Some(table) = position.manager.routes(position.manifest) else {
         return routes;
     };
-    let entry = site.entry();
-    let rules = RuleSet::new(site.config);
+    let entry = position.entry();
+    let rules = RuleSet::new(position.config);
 
-    route_table::walk(&table.node, site.config, |visited| {
+    route_table::walk(&table.node, position.config, |visited| {
         let route = visited.route();
         let is_enforced = |rule: &Rule| rule.mode == Mode::Enforce;
         let is_detached = |rule: &Rule| is_enforced(rule) && rule.execute_timeout().is_some();
 
         let (treatment, (_, rule)) = if !visited.runs(entry) {
             (Treatment::Unfiltered, visited.find(&rules, is_enforced))
-        } else if route.lacks_detached_mark(&site.config.execute_if) {
+        } else if route.lacks_detached_mark(&position.config.execute_if) {
             (Treatment::Inline, visited.find(&rules, is_detached))
         } else {
             (Treatment::Detached, visited.find(&rules, is_detached))

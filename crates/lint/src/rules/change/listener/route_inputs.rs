@@ -48,7 +48,7 @@ impl RouteInputs {
                 }
                 hosts.insert(visited.host_index());
 
-                let chosen = choice(front.site, &visited.levels);
+                let chosen = choice(front.position, &visited.levels);
                 inputs.decide_rule |= *first_choice.get_or_insert(chosen) != chosen;
 
                 let condition = route.condition();

@@ -60,7 +60,7 @@ pub fn compare(old: &Front<'_>, new: &Front<'_>, report: &mut Report) -> BTreeSe
     let rule_count = old.config.enforced_rules().count();
 
     // A header that no new rule reads is the business of the rules' own comparison.
-    let still_read = readers(new.site.config);
+    let still_read = readers(new.position.config);
     let mut changed = BTreeSet::new();
 
     for (read, rules) in readers(old.config) {
@@ -152,7 +152,7 @@ fn callers<'f>(fronts: [&'f Front<'f>; 2], reader: Reader<'f>) -> Vec<Option<Cal
 fn writers<'f>(front: &'f Front<'f>) -> Vec<Writer<'f>> {
     let mut writers = Vec::new();
 
-    for extension in early_mutations(front.site).map(with_proto_names) {
+    for extension in early_mutations(front.position).map(with_proto_names) {
         match listed_mutations(&extension) {
             Some(mutations) => writers.extend(mutations.iter().cloned().map(Writer::Mutation)),
             None => writers.push(Writer::Unknown(extension)),
@@ -395,7 +395,7 @@ fn origin(source: &[Piece]) -> Option<String> {
 
 fn finding(front: &Front<'_>, input: Input, rule: &Rule, change: &str) -> Finding {
     let what = input.name();
-    let manager = front.site.manager;
+    let manager = front.position.manager;
 
     let mut finding = Finding::new(
         Severity::Error,

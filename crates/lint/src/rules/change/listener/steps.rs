@@ -59,7 +59,9 @@ const OWN_MUTATION: &str = "idempotency_own_headers";
 
 /// Lists the steps in front of a filter, the last one first. `dependencies` is what its rules read.
 pub fn list(front: &Front<'_>, mut dependencies: Dependencies) -> Vec<Step> {
-    let Front { site, tables, .. } = *front;
+    let Front {
+        position, tables, ..
+    } = *front;
     let mut steps = Vec::new();
 
     let mut route_inputs = RouteInputs::new(front);
@@ -72,7 +74,7 @@ pub fn list(front: &Front<'_>, mut dependencies: Dependencies) -> Vec<Step> {
     }
 
     for filter in front.filters.iter().rev() {
-        let step = filter_steps::step(site.manifest, filter, &mut dependencies);
+        let step = filter_steps::step(position.manifest, filter, &mut dependencies);
         if let Some(dependency) = step.as_ref().and_then(|step| step.dependency)
             && matches!(filter.route_settings, RouteSettings::Different(_))
         {
@@ -84,16 +86,16 @@ pub fn list(front: &Front<'_>, mut dependencies: Dependencies) -> Vec<Step> {
     steps.extend(route_inputs.host_steps(front));
     steps.extend(route_step(tables, &dependencies));
 
-    for extension in early_mutations(site).rev() {
+    for extension in early_mutations(position).rev() {
         steps.push(early_mutation_step(extension, &mut dependencies));
     }
 
     steps.extend(internal_header_steps(tables, &mut dependencies));
-    steps.extend(manager_steps(site.manager.node(), &dependencies));
+    steps.extend(manager_steps(position.manager.node(), &dependencies));
 
-    for filter in site.connection_filters().into_iter().rev() {
+    for filter in position.connection_filters().into_iter().rev() {
         steps.push(connection_filter_step(
-            site.manifest,
+            position.manifest,
             filter,
             &mut dependencies,
         ));
@@ -121,8 +123,11 @@ fn route_step(tables: &[NodeAtPath], dependencies: &Dependencies) -> Option<Step
 }
 
 /// The user's extensions that change headers before the route is chosen.
-pub fn early_mutations(site: FilterPosition<'_>) -> impl DoubleEndedIterator<Item = &Node> {
-    let extensions = site.manager.node().list(ConnectionManager::EARLY_MUTATIONS);
+pub fn early_mutations(position: FilterPosition<'_>) -> impl DoubleEndedIterator<Item = &Node> {
+    let extensions = position
+        .manager
+        .node()
+        .list(ConnectionManager::EARLY_MUTATIONS);
 
     extensions
         .iter()
