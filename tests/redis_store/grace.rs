@@ -76,11 +76,11 @@ fn retry(redis: &RedisServer, form: &Scripts, suspects_outage: bool) -> ClaimRep
         ticket: 1,
         operation: claim(&claim_ref(1, 2)),
     };
-    let mut job = PendingCommand::new(command, worker.now, &worker.context);
+    let mut pending = PendingCommand::new(command, worker.now, &worker.context);
     if suspects_outage {
-        job.suspect_outage();
+        pending.suspect_outage();
     }
-    worker.pipeline.submit(job);
+    worker.pipeline.submit(pending);
     claim_reply(only(worker.run_all(), 1)).unwrap()
 }
 

@@ -46,7 +46,7 @@ fn each_script_has_the_name_that_redis_gives_it() {
 }
 
 #[test]
-fn only_one_of_many_jobs_sends_the_text_of_a_missing_script() {
+fn only_one_of_many_commands_sends_the_text_of_a_missing_script() {
     let redis = RedisServer::start();
     let mut worker = Worker::for_server(&redis);
     worker.claim(claim(&claim_ref(0, 1))).unwrap();

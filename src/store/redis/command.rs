@@ -1,13 +1,13 @@
 //! Tracks one Redis operation and interprets its replies.
 //!
-//! A job is an operation in progress. It has one step, or several for a large response. Each
+//! A pending command is an operation in progress. It has one step, or several for a large response. Each
 //! sending of a step is an attempt, and has a nonce: a number that its reply repeats. A script's
 //! text is its Lua source.
 //!
 //! What a reply says of its operation:
 //!
 //! - what its script says: is answered, or takes its next step
-//! - `-NOSCRIPT`: was not executed: once more, with the script's text, unless another job is about
+//! - `-NOSCRIPT`: was not executed: once more, with the script's text, unless another command is about
 //!   to bring it
 //! - `late`: was not executed: once more, by the clock that the reply shows
 //! - another `-` reply that is transient: may have been executed: once more while time remains,
@@ -17,7 +17,7 @@
 //! - none in time, or the stream ended: may have been executed: once more while time remains, else
 //!   unavailable
 //!
-//! Each step has the store's timeout. A job that waits for its turn while Redis answers others has
+//! Each step has the store's timeout. A command that waits for its turn while Redis answers others has
 //! not timed out, until its queue deadline.
 
 use std::borrow::Cow;
@@ -42,7 +42,7 @@ use crate::store::{ClaimReply, StoreError, Write, WriteReply};
 
 /// A `late` reply contains the time, so a second one means that the clock is unstable.
 const MAX_LATE_REPLIES: u8 = 3;
-/// A download takes at most this many times as long as a job may wait for its turn: by default
+/// A download takes at most this many times as long as a command may wait for its turn: by default
 /// twice what the largest response needs at 10 Mbit/s.
 const MAX_DOWNLOAD_QUEUE_TIMES: u32 = 15;
 /// The usual size of a command without a response.
@@ -76,12 +76,12 @@ pub enum Command {
     Note(RingAppend),
 }
 
-/// A job: a command in progress, through all its steps and attempts.
+/// A command in progress, through all its steps and attempts.
 #[derive(Debug)]
 pub struct PendingCommand {
     command: Command,
     step: Step,
-    /// Orders the jobs of a caller; 0 until it is queued.
+    /// Orders the commands of a caller; 0 until it is queued.
     pub(super) number: u64,
     /// The most bytes of a response that the current attempt carries.
     room_bytes: usize,
@@ -90,9 +90,9 @@ pub struct PendingCommand {
     suspects_outage: bool,
     /// Whether the next attempt names the script by its digest, or sends its source.
     call: Call,
-    /// The job has relied on another one to send the script's text. That one may have gone to
+    /// The command has relied on another one to send the script's text. That one may have gone to
     /// another shard, so this happens only once.
-    has_relied_on_other_job: bool,
+    has_relied_on_other_command: bool,
     slot: u16,
     asked_at: Timestamp,
     /// What a claim has seen of a response that is on its way to the record.
@@ -123,9 +123,9 @@ pub enum Settled {
     Eviction(Option<ServerInfo>),
     /// Whether the ring has taken a note.
     RingAppended(bool),
-    /// The job must be sent again, or its next step.
+    /// The command must be sent again, or its next step.
     Again(PendingCommand),
-    /// The reply has another nonce or shape, so it is not this job's, and later replies on its
+    /// The reply has another nonce or shape, so it is not this command's, and later replies on its
     /// stream can't be trusted.
     Misdelivered(PendingCommand),
 }
@@ -147,7 +147,7 @@ impl PendingCommand {
             room_bytes: MAX_RESPONSE_BYTES,
             suspects_outage: false,
             call: Call::Name,
-            has_relied_on_other_job: false,
+            has_relied_on_other_command: false,
             slot: slot_of(key.as_bytes()),
             asked_at: now,
             arrival: None,
@@ -169,12 +169,12 @@ impl PendingCommand {
         self.suspects_outage = true;
     }
 
-    /// Lets the job wait for its turns at least until this time.
+    /// Lets the command wait for its turns at least until this time.
     pub fn wait_until(&mut self, time: Timestamp) {
         self.queue_deadline = self.queue_deadline.max(time);
     }
 
-    /// The slot that the job's key is in.
+    /// The slot that the command's key is in.
     #[must_use]
     pub const fn slot(&self) -> u16 {
         self.slot
@@ -190,7 +190,7 @@ impl PendingCommand {
             .map_or(Caller::UNKNOWN, |operation| operation.store_key().caller())
     }
 
-    /// Returns the class that the job's next step has in the congestion window.
+    /// Returns the class that the command's next step has in the congestion window.
     pub(super) fn class(&self) -> Class {
         let stores_outcome = matches!(
             self.operation(),
@@ -213,7 +213,7 @@ impl PendingCommand {
         }
     }
 
-    /// Returns the response to be stored, if the job is a completion.
+    /// Returns the response to be stored, if the command is a completion.
     fn as_upload(&self) -> Option<Upload<'_>> {
         let Operation::Write(
             claim,
@@ -233,7 +233,7 @@ impl PendingCommand {
         })
     }
 
-    /// Whether the job is a download that has no memory yet.
+    /// Whether the command is a download that has no memory yet.
     pub(super) fn needs_memory(&self) -> bool {
         matches!(&self.step, Step::Download(download) if download.reservation.is_none())
     }
@@ -309,7 +309,7 @@ impl PendingCommand {
         }
     }
 
-    /// Whether a waiting job has timed out, if Redis last answered at `replied_at`.
+    /// Whether a waiting command has timed out, if Redis last answered at `replied_at`.
     pub(super) fn has_expired(
         &self,
         replied_at: Timestamp,
@@ -320,7 +320,7 @@ impl PendingCommand {
             || (self.failures == 0 && now >= self.queue_deadline)
     }
 
-    /// Extends the deadline of a job that leaves its queue, so that waiting while Redis answered
+    /// Extends the deadline of a command that leaves its queue, so that waiting while Redis answered
     /// others doesn't count against its timeout.
     pub(super) fn extend_deadline(&mut self, replied_at: Timestamp, context: &Context) {
         self.deadline = self.deadline_after(replied_at, context);
@@ -331,8 +331,8 @@ impl PendingCommand {
         self.deadline = self.deadline.max(now.after(context.attempt_timeout()));
     }
 
-    /// Returns the job's deadline, given that Redis last answered at `replied_at`. Until an attempt
-    /// fails, the timeout counts from that answer, because a job that only waits for its turn has
+    /// Returns the command's deadline, given that Redis last answered at `replied_at`. Until an attempt
+    /// fails, the timeout counts from that answer, because a command that only waits for its turn has
     /// not timed out.
     fn deadline_after(&self, replied_at: Timestamp, context: &Context) -> Timestamp {
         if self.failures == 0 {
@@ -444,7 +444,7 @@ impl PendingCommand {
         argv.extend([identity.unwrap_or(text(ABSENT)), labels.as_bytes().into()]);
     }
 
-    /// Interprets the reply to the current attempt, and returns whether the job has ended, goes on,
+    /// Interprets the reply to the current attempt, and returns whether the command has ended, goes on,
     /// or got the reply of another one. Also learns Redis's clock from it.
     #[must_use]
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
@@ -496,7 +496,7 @@ impl PendingCommand {
     }
 
     /// Reads what a script has answered. Returns the operation's result, or `None` after moving the
-    /// job to its next step.
+    /// command to its next step.
     fn read_reply(&mut self, words: &[Value<'_>]) -> Result<Option<Answer>, Fault> {
         if let Step::Download(download) = &mut self.step {
             let reply = download.on_reply(words)?;
@@ -516,7 +516,7 @@ impl PendingCommand {
         Ok(Some(Answer::Write(Ok(read_write(words)?))))
     }
 
-    /// Reads the reply to a claim with this fingerprint. Returns its result, or `None` if the job
+    /// Reads the reply to a claim with this fingerprint. Returns its result, or `None` if the command
     /// goes on: with a download, or with another claim while the response is being uploaded.
     fn read_claim_reply(
         &mut self,
@@ -539,7 +539,7 @@ impl PendingCommand {
         Ok(None)
     }
 
-    /// Resets the attempts and the timeout for the job's next step, and has the job sent again.
+    /// Resets the attempts and the timeout for the command's next step, and has the command sent again.
     fn begin_step(mut self, context: &Context, now: Timestamp) -> Settled {
         self.call = Call::Name;
         self.failures = 0;
@@ -559,18 +559,18 @@ impl PendingCommand {
         Settled::Again(self)
     }
 
-    /// Handles an error reply or an unusable one: sends the job again if the script was missing,
-    /// and otherwise fails the attempt or the job.
+    /// Handles an error reply or an unusable one: sends the command again if the script was missing,
+    /// and otherwise fails the attempt or the command.
     fn on_fault(mut self, fault: Fault, context: &mut Context, now: Timestamp) -> Settled {
         match fault {
             Fault::NoScript if self.call == Call::Name => {
                 let sha1 = self.script(&context.scripts).map(|script| script.sha1);
-                let must_send_text = self.has_relied_on_other_job
+                let must_send_text = self.has_relied_on_other_command
                     || sha1.is_none_or(|sha1| context.take_on_sending_script(sha1, self.nonce));
                 if must_send_text {
                     self.call = Call::Text;
                 } else {
-                    self.has_relied_on_other_job = true;
+                    self.has_relied_on_other_command = true;
                 }
                 Settled::Again(self)
             }
@@ -620,7 +620,7 @@ impl PendingCommand {
         self.give_up()
     }
 
-    /// Ends the job without a retry. The answer tells whether nothing has run, an upload was
+    /// Ends the command without a retry. The answer tells whether nothing has run, an upload was
     /// interrupted, or the store is unavailable.
     #[must_use]
     pub fn give_up(self) -> Settled {
@@ -640,7 +640,7 @@ impl PendingCommand {
         }
     }
 
-    /// Ends the job with `error`. A claim that has already seen a record answers `Interrupted` or
+    /// Ends the command with `error`. A claim that has already seen a record answers `Interrupted` or
     /// its last reply instead, because `error` could let the request run unprotected.
     fn answer_error(self, error: StoreError) -> Settled {
         let Command::Operation { ticket, operation } = self.command else {

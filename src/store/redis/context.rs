@@ -1,4 +1,4 @@
-//! What the jobs of one worker share: settings, nonces, the clock of Redis and the memory for
+//! What the commands of one worker share: settings, nonces, the clock of Redis and the memory for
 //! downloads.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ pub fn grace_for(timeout: Duration) -> Duration {
     GRACE.max((timeout / 2).saturating_add(PAUSES))
 }
 
-/// State shared by a worker's jobs, which are its Redis operations in progress.
+/// State shared by a worker's commands, which are its Redis operations in progress.
 #[derive(Debug)]
 pub struct Context {
     pub(super) key_prefix: String,
@@ -34,7 +34,7 @@ pub struct Context {
     /// The timeout per command, including its retry.
     pub(super) timeout: Duration,
     attempt_timeout: Duration,
-    /// How long a job waits for its turn while Redis answers others.
+    /// How long a command waits for its turn while Redis answers others.
     pub(crate) queue_time: Duration,
     pub(super) grace: Duration,
     pub(super) clock: RedisClock,
@@ -42,10 +42,10 @@ pub struct Context {
     pub(super) downloads: Rc<Budget>,
     /// When a script last ran.
     pub(super) replied_at: Option<Timestamp>,
-    /// How many more bytes may be inflated for the tombstones of outcomes. At 0, every job waits.
+    /// How many more bytes may be inflated for the tombstones of outcomes. At 0, every command waits.
     pub(crate) inflatable_bytes: usize,
     last_nonce: u64,
-    /// By digest: the last nonce when a job learned that it has to send this script's text.
+    /// By digest: the last nonce when a command learned that it has to send this script's text.
     missed: BTreeMap<&'static str, u64>,
     /// The causes of failures that have not been reported yet.
     causes: Vec<Cause>,
@@ -105,7 +105,7 @@ impl Context {
     /// Decides whether the attempt with this nonce, which found a script missing, has to send the
     /// script's text.
     ///
-    /// Returns `false` if another job took that on while this attempt was under way: a text is
+    /// Returns `false` if another command took that on while this attempt was under way: a text is
     /// forty times as long as a command, and one is enough.
     pub(super) fn take_on_sending_script(&mut self, sha1: &'static str, nonce: u64) -> bool {
         let age = |nonce: u64| self.last_nonce.wrapping_sub(nonce);

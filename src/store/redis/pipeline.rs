@@ -29,8 +29,8 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn submit(&mut self, job: PendingCommand) {
-        self.waiting.push(job);
+    pub fn submit(&mut self, pending: PendingCommand) {
+        self.waiting.push(pending);
     }
 
     #[must_use]
@@ -50,19 +50,19 @@ impl Pipeline {
         self.waiting.is_empty() && self.sent.is_empty()
     }
 
-    /// Encodes the sendable jobs as one message, which may be empty.
+    /// Encodes the sendable commands as one message, which may be empty.
     pub fn next_message(&mut self, context: &mut Context, now: Timestamp) -> Vec<u8> {
         let mut message = Vec::new();
         while let Some(mut attempt) = self.waiting.pop(context, now) {
             message.reserve(USUAL_COMMAND_BYTES);
-            attempt.job.encode(&mut message, context, now);
+            attempt.pending.encode(&mut message, context, now);
             self.sent.push_back(attempt);
         }
         message
     }
 
     /// Decodes the replies in received bytes, and passes each to the oldest attempt that awaits
-    /// one. Finished jobs are added to `settled`, and an incomplete reply is kept for the next
+    /// one. Finished commands are added to `settled`, and an incomplete reply is kept for the next
     /// call.
     ///
     /// Returns `false` if the stream can't be trusted any more: close it and call `on_end`.
@@ -114,7 +114,7 @@ impl Pipeline {
         true
     }
 
-    /// Retries or fails the closed stream's jobs, which may have run.
+    /// Retries or fails the closed stream's commands, which may have run.
     pub fn on_end(
         &mut self,
         cause: Cause,
@@ -130,7 +130,7 @@ impl Pipeline {
         }
     }
 
-    /// Ends the waiting jobs that have timed out. Returns `false` if a reply has been overdue for
+    /// Ends the waiting commands that have timed out. Returns `false` if a reply has been overdue for
     /// two ticks: close the stream and call `on_end`.
     #[must_use]
     pub fn on_tick(
@@ -143,7 +143,10 @@ impl Pipeline {
 
         // Wait one more tick: after a long iteration of the event loop, a tick may precede replies
         // that have already arrived.
-        let is_overdue = self.sent.iter().any(|attempt| attempt.job.is_overdue(now));
+        let is_overdue = self
+            .sent
+            .iter()
+            .any(|attempt| attempt.pending.is_overdue(now));
         let was_overdue = std::mem::replace(&mut self.was_overdue, is_overdue);
         !(is_overdue && was_overdue)
     }

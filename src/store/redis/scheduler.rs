@@ -1,8 +1,8 @@
-//! Decides which job is sent next on one path to Redis, and how much of a response it carries.
+//! Decides which command is sent next on one path to Redis, and how much of a response it carries.
 //!
-//! A job is an operation in progress, and a path is the stream or the gateway that carries it. The
+//! A path is the stream or the gateway that carries the commands. The
 //! window limits the bytes under way. A range of hash slots stands for a shard: it is failing if
-//! its latest command has failed, and its jobs are then suspect and wait in queues of their own.
+//! its latest attempt has failed, and its commands are then suspect and wait in queues of their own.
 
 use super::command::{PendingCommand, Settled};
 use super::context::Context;
@@ -16,23 +16,23 @@ use crate::clock::Timestamp;
 /// A response of this size is written at once, however many writes wait. A second command would
 /// cost about as much.
 const SMALL_RESPONSE_BYTES: usize = 1024;
-/// The most expired jobs that wait for the next tick. Until then, no further job is taken from a
+/// The most expired commands that wait for the next tick. Until then, no further command is taken from a
 /// queue.
 const MAX_EXPIRED: usize = 1024;
-/// The most jobs that one call moves to the queues for failing ranges.
+/// The most commands that one call moves to the queues for failing ranges.
 const MAX_DEMOTED: usize = 1024;
 /// The most downloads that one call admits.
 const MAX_ADMITTED: usize = 16;
 
-/// A job that has its part of the window. It returns to the scheduler with its reply, or without
+/// A command that has its part of the window. It returns to the scheduler with its reply, or without
 /// one.
 #[derive(Debug)]
 pub struct Attempt {
-    pub job: PendingCommand,
+    pub pending: PendingCommand,
     charge: Charge,
 }
 
-/// The waiting jobs of one path, and its window.
+/// The waiting commands of one path, and its window.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     queues: ByClass<FairQueue>,
@@ -75,7 +75,7 @@ impl Ranges {
     }
 }
 
-/// The times from which the timeouts of waiting jobs count. A job times out only while Redis is
+/// The times from which the timeouts of waiting commands count. A command times out only while Redis is
 /// silent.
 #[derive(Clone, Copy)]
 struct Silence {
@@ -85,10 +85,10 @@ struct Silence {
 }
 
 impl Silence {
-    /// Returns the time from which this job's timeout counts. If it waits in a queue for failing
+    /// Returns the time from which this command's timeout counts. If it waits in a queue for failing
     /// ranges and its range still fails, the replies for other ranges don't count.
-    fn timeout_start(self, job: &PendingCommand, is_suspect: bool) -> Timestamp {
-        let is_failing = is_suspect && self.failing_ranges.has(job.slot());
+    fn timeout_start(self, pending: &PendingCommand, is_suspect: bool) -> Timestamp {
+        let is_failing = is_suspect && self.failing_ranges.has(pending.slot());
         if is_failing {
             self.busy_at
         } else {
@@ -98,33 +98,33 @@ impl Silence {
 }
 
 impl Scheduler {
-    /// Queues a job: with the downloads that wait for memory, with the jobs for failing ranges, or
+    /// Queues a command: with the downloads that wait for memory, with the commands for failing ranges, or
     /// else by its class and caller.
-    pub fn push(&mut self, mut job: PendingCommand) {
-        if job.number == 0 {
+    pub fn push(&mut self, mut pending: PendingCommand) {
+        if pending.number == 0 {
             self.last_number += 1;
-            job.number = self.last_number;
+            pending.number = self.last_number;
         }
 
-        if job.needs_memory() {
-            self.downloads.push(job.caller().number(), job);
-        } else if self.failing_ranges.has(job.slot()) {
+        if pending.needs_memory() {
+            self.downloads.push(pending.caller().number(), pending);
+        } else if self.failing_ranges.has(pending.slot()) {
             // Ranges take turns, so that each is soon found to work again.
-            let class = if job.class() == Class::Write {
+            let class = if pending.class() == Class::Write {
                 Class::SuspectWrite
             } else {
                 Class::Suspect
             };
-            let range = range_of_slot(job.slot()) as u64;
-            self.queues.get_mut(class).push(range, job);
+            let range = range_of_slot(pending.slot()) as u64;
+            self.queues.get_mut(class).push(range, pending);
         } else {
             self.queues
-                .get_mut(job.class())
-                .push(job.caller().number(), job);
+                .get_mut(pending.class())
+                .push(pending.caller().number(), pending);
         }
     }
 
-    /// Whether no job waits.
+    /// Whether no command waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         Class::ALL
@@ -134,9 +134,9 @@ impl Scheduler {
             && self.expired.is_empty()
     }
 
-    /// Takes the next job that the window has room for, and charges the window for it.
+    /// Takes the next command that the window has room for, and charges the window for it.
     ///
-    /// On the way, it sets expired jobs aside for `expire`, and moves those whose range has begun
+    /// On the way, it sets expired commands aside for `expire`, and moves those whose range has begun
     /// to fail to the queues for failing ranges.
     pub fn pop(&mut self, context: &Context, now: Timestamp) -> Option<Attempt> {
         // The worker has inflated all that it may for now.
@@ -152,48 +152,48 @@ impl Scheduler {
             while self.expired.len() < MAX_EXPIRED
                 && demoted < MAX_DEMOTED
                 && self.window.admits(class)
-                && let Some(mut job) = self.queues.get_mut(class).pop()
+                && let Some(mut pending) = self.queues.get_mut(class).pop()
             {
-                let is_failing = self.failing_ranges.has(job.slot());
+                let is_failing = self.failing_ranges.has(pending.slot());
                 let replied_at = self
                     .silence(self.replied_at)
-                    .timeout_start(&job, class.is_suspect());
-                if job.has_expired(replied_at, context, now) {
-                    self.expired.push(job);
+                    .timeout_start(&pending, class.is_suspect());
+                if pending.has_expired(replied_at, context, now) {
+                    self.expired.push(pending);
                     continue;
                 }
-                job.extend_deadline(replied_at, context);
+                pending.extend_deadline(replied_at, context);
 
                 if is_failing && !class.is_suspect() {
-                    self.push(job);
+                    self.push(pending);
                     demoted += 1;
                     continue;
                 }
 
                 // With only the rest of its time, the attempt would soon be overdue. That would
-                // close a working connection, and end the attempts of other jobs too.
+                // close a working connection, and end the attempts of other commands too.
                 if is_failing && self.is_connected {
-                    job.allow_whole_attempt(context, now);
+                    pending.allow_whole_attempt(context, now);
                 }
 
-                let room = self.room_for(&job, class);
-                // Fitting changes the job: a longer response is sent in parts from now on.
-                let (bytes, offered) = job.fit(room, context);
+                let room = self.room_for(&pending, class);
+                // Fitting changes the command: a longer response is sent in parts from now on.
+                let (bytes, offered) = pending.fit(room, context);
                 let charge = self.window.charge(class, bytes, offered, now);
-                return Some(Attempt { job, charge });
+                return Some(Attempt { pending, charge });
             }
         }
 
         None
     }
 
-    /// The most bytes of a response that a job from the queue of `class` may carry.
-    fn room_for(&self, job: &PendingCommand, class: Class) -> usize {
-        match job.class() {
+    /// The most bytes of a response that a command from the queue of `class` may carry.
+    fn room_for(&self, pending: &PendingCommand, class: Class) -> usize {
+        match pending.class() {
             Class::Write | Class::SuspectWrite | Class::Suspect => {
                 // Under a backlog, every outcome goes before any large response.
-                let jobs = 1 + self.queues.get(class).len();
-                (self.window.free_bytes() / jobs).max(SMALL_RESPONSE_BYTES)
+                let commands = 1 + self.queues.get(class).len();
+                (self.window.free_bytes() / commands).max(SMALL_RESPONSE_BYTES)
             }
             Class::Claim => self.window.offer_bytes(),
             Class::Download | Class::Upload => self.window.part_bytes(),
@@ -212,15 +212,15 @@ impl Scheduler {
     /// others queue again.
     fn admit_downloads(&mut self, context: &Context) {
         for _ in 0..MAX_ADMITTED {
-            let Some(mut job) = self.downloads.pop() else {
+            let Some(mut pending) = self.downloads.pop() else {
                 return;
             };
-            job.reserve_memory(context);
-            self.push(job);
+            pending.reserve_memory(context);
+            self.push(pending);
         }
     }
 
-    /// Handles an attempt's reply. Returns `None` if the job goes on.
+    /// Handles an attempt's reply. Returns `None` if the command goes on.
     ///
     /// # Errors
     /// Returns the attempt if the reply is not its own.
@@ -235,10 +235,10 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Result<Option<Settled>, Attempt> {
-        let Attempt { job, charge } = attempt;
-        let slot = job.slot();
-        let settled = match job.settle(reply, context, now) {
-            Settled::Misdelivered(job) => return Err(Attempt { job, charge }),
+        let Attempt { pending, charge } = attempt;
+        let slot = pending.slot();
+        let settled = match pending.settle(reply, context, now) {
+            Settled::Misdelivered(pending) => return Err(Attempt { pending, charge }),
             // A note that is refused must not make the operations of its range suspect.
             noted @ Settled::RingAppended(_) => {
                 self.window.refund(&charge);
@@ -267,7 +267,7 @@ impl Scheduler {
         Ok(self.requeue_or_finish(settled))
     }
 
-    /// Handles an attempt without a reply, which may have run. Returns `None` if the job goes on.
+    /// Handles an attempt without a reply, which may have run. Returns `None` if the command goes on.
     pub fn on_lost(
         &mut self,
         attempt: Attempt,
@@ -275,26 +275,26 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
-        if attempt.job.is_ring_append() {
+        if attempt.pending.is_ring_append() {
             return Some(self.on_refused(attempt));
         }
 
         self.is_failing = true;
         self.is_connected = false;
-        self.failing_ranges.set(attempt.job.slot(), true);
+        self.failing_ranges.set(attempt.pending.slot(), true);
         self.window.on_lost(&attempt.charge);
 
-        self.requeue_or_finish(attempt.job.fail(cause, context, now))
+        self.requeue_or_finish(attempt.pending.fail(cause, context, now))
     }
 
-    /// Handles an attempt that never left this process. Returns `None` if the job goes on.
+    /// Handles an attempt that never left this process. Returns `None` if the command goes on.
     pub fn on_unsent(
         &mut self,
         attempt: Attempt,
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
-        if attempt.job.is_ring_append() {
+        if attempt.pending.is_ring_append() {
             return Some(self.on_refused(attempt));
         }
 
@@ -302,24 +302,24 @@ impl Scheduler {
         self.is_connected = false;
         self.window.refund(&attempt.charge);
 
-        self.requeue_or_finish(attempt.job.fail_unsent(Cause::NoAnswer, context, now))
+        self.requeue_or_finish(attempt.pending.fail_unsent(Cause::NoAnswer, context, now))
     }
 
-    /// Ends a job whose attempt the host refused to send.
+    /// Ends a command whose attempt the host refused to send.
     pub fn on_refused(&mut self, attempt: Attempt) -> Settled {
         self.window.refund(&attempt.charge);
-        attempt.job.give_up()
+        attempt.pending.give_up()
     }
 
     fn requeue_or_finish(&mut self, settled: Settled) -> Option<Settled> {
-        let Settled::Again(job) = settled else {
+        let Settled::Again(pending) = settled else {
             return Some(settled);
         };
-        self.push(job);
+        self.push(pending);
         None
     }
 
-    /// Ends the waiting jobs that have timed out.
+    /// Ends the waiting commands that have timed out.
     pub fn expire(&mut self, context: &Context, now: Timestamp, settled: &mut Vec<Settled>) {
         settled.extend(self.expired.drain(..).map(PendingCommand::give_up));
 
@@ -334,17 +334,19 @@ impl Scheduler {
         // arrived.
         let awaits_reply = !self.is_failing && self.window.bytes_in_flight() > 0;
         let silence = self.silence(if awaits_reply { now } else { self.replied_at });
-        let has_expired = |job: &PendingCommand, is_suspect| {
-            job.has_expired(silence.timeout_start(job, is_suspect), context, now)
+        let has_expired = |pending: &PendingCommand, is_suspect| {
+            pending.has_expired(silence.timeout_start(pending, is_suspect), context, now)
         };
 
         for class in Class::ALL {
             let queue = self.queues.get_mut(class);
-            let expired = queue.take_expired(|job| has_expired(job, class.is_suspect()));
+            let expired = queue.take_expired(|pending| has_expired(pending, class.is_suspect()));
             settled.extend(expired.into_iter().map(PendingCommand::give_up));
         }
 
-        let expired = self.downloads.take_expired(|job| has_expired(job, false));
+        let expired = self
+            .downloads
+            .take_expired(|pending| has_expired(pending, false));
         settled.extend(expired.into_iter().map(PendingCommand::give_up));
     }
 }

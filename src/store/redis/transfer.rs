@@ -25,7 +25,7 @@ pub const MAX_OUTCOME_BYTES: usize = 200;
 /// Exceeds the largest stored response, which is about 17 MiB.
 pub const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
-/// What a job sends next.
+/// What a command sends next.
 #[derive(Debug)]
 pub enum Step {
     /// The operation itself.

@@ -45,8 +45,8 @@ impl Gateway {
         })
     }
 
-    pub fn submit(&mut self, job: PendingCommand) {
-        self.waiting.push(job);
+    pub fn submit(&mut self, pending: PendingCommand) {
+        self.waiting.push(pending);
     }
 
     pub fn is_idle(&self) -> bool {
@@ -71,8 +71,10 @@ impl Gateway {
                 break;
             };
 
-            let request =
-                gateway::encode(self.dialect, &attempt.job.argv(&mut session.context, now));
+            let request = gateway::encode(
+                self.dialect,
+                &attempt.pending.argv(&mut session.context, now),
+            );
             let mut lines = vec![
                 (":method", "POST"),
                 (":path", request.path.as_str()),
@@ -83,7 +85,7 @@ impl Gateway {
                 lines.push(("authorization", authorization));
             }
 
-            let timeout = attempt.job.time_for_try(&session.context, now);
+            let timeout = attempt.pending.time_for_try(&session.context, now);
             match host.callout(&self.cluster, &lines, &request.body, timeout) {
                 Ok(id) => {
                     self.in_flight.insert(id, attempt);

@@ -21,14 +21,14 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub fn submit<H: Host>(&mut self, host: &H, job: PendingCommand) {
-        let shard = host.shard_of(job.slot()) % MAX_SHARDS;
+    pub fn submit<H: Host>(&mut self, host: &H, pending: PendingCommand) {
+        let shard = host.shard_of(pending.slot()) % MAX_SHARDS;
         if shard >= self.schedulers.len() {
             self.schedulers.resize_with(shard + 1, Scheduler::default);
         }
 
         if let Some(scheduler) = self.schedulers.get_mut(shard) {
-            scheduler.push(job);
+            scheduler.push(pending);
         }
     }
 
@@ -45,8 +45,9 @@ impl Client {
             }
 
             while let Some(mut attempt) = scheduler.pop(&session.context, now) {
-                let timeout = attempt.job.time_for_try(&session.context, now);
-                let Ok(id) = host.command(&attempt.job.argv(&mut session.context, now), timeout)
+                let timeout = attempt.pending.time_for_try(&session.context, now);
+                let Ok(id) =
+                    host.command(&attempt.pending.argv(&mut session.context, now), timeout)
                 else {
                     session.settled.push(scheduler.on_refused(attempt));
                     break;
@@ -86,7 +87,7 @@ impl Client {
             return;
         };
 
-        if !attempt.job.is_ring_append() {
+        if !attempt.pending.is_ring_append() {
             session.is_answered = false;
         }
         session

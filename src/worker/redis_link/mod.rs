@@ -1,7 +1,7 @@
 //! Connects one worker to Redis, by open streams, by callouts to an HTTP gateway, or by the host's
 //! own client.
 //!
-//! This connection is called the link. A job is a command with its retries, and it is settled once
+//! This connection is called the link. A pending command includes its retries, and is settled once
 //! an attempt has decided what becomes of it.
 
 mod gateway;
@@ -77,7 +77,7 @@ enum Transport {
 #[derive(Debug)]
 struct Session {
     context: Context,
-    /// The jobs that have just ended.
+    /// The commands that have just ended.
     settled: Vec<Settled>,
     findings: Vec<Finding>,
     /// Whether the latest attempt got a reply.
@@ -169,13 +169,13 @@ impl Link {
             operation,
         };
 
-        let mut job = PendingCommand::new(command, asked_at, &self.session.context);
-        job.wait_until(wait_until);
+        let mut pending = PendingCommand::new(command, asked_at, &self.session.context);
+        pending.wait_until(wait_until);
         if suspects_outage {
-            job.suspect_outage();
+            pending.suspect_outage();
         }
 
-        self.transport.submit(host, job);
+        self.transport.submit(host, pending);
     }
 
     /// Tells `notes` what became of their latest note, and queues the next one if it is due.
@@ -185,8 +185,8 @@ impl Link {
         }
 
         if let Some(note) = notes.take_due(now) {
-            let job = PendingCommand::new(Command::Note(note), now, &self.session.context);
-            self.transport.submit(host, job);
+            let pending = PendingCommand::new(Command::Note(note), now, &self.session.context);
+            self.transport.submit(host, pending);
         }
     }
 
@@ -223,8 +223,8 @@ impl Link {
     /// Queues the next query of a running eviction check, if there is one.
     fn queue_eviction_query<H: Host>(&mut self, host: &H, now: Timestamp) {
         if let Some(range) = self.eviction.asking() {
-            let job = PendingCommand::new(Command::Eviction(range), now, &self.session.context);
-            self.transport.submit(host, job);
+            let pending = PendingCommand::new(Command::Eviction(range), now, &self.session.context);
+            self.transport.submit(host, pending);
         }
     }
 
@@ -288,7 +288,7 @@ impl Link {
         self.settle(host, now);
     }
 
-    /// Acts on the jobs that the transport has ended: queues their answers, records eviction
+    /// Acts on the commands that the transport has ended: queues their answers, records eviction
     /// reports, and submits again those that need another attempt.
     fn settle<H: Host>(&mut self, host: &H, now: Timestamp) {
         let mut ended = std::mem::take(&mut self.session.settled);
@@ -313,8 +313,8 @@ impl Link {
                     self.queue_eviction_query(host, now);
                 }
                 Settled::RingAppended(is_noted) => self.note_answer = Some((is_noted, now)),
-                Settled::Again(job) | Settled::Misdelivered(job) => {
-                    self.transport.submit(host, job)
+                Settled::Again(pending) | Settled::Misdelivered(pending) => {
+                    self.transport.submit(host, pending)
                 }
             }
         }
@@ -400,11 +400,11 @@ impl Link {
 }
 
 impl Transport {
-    fn submit<H: Host>(&mut self, host: &H, job: PendingCommand) {
+    fn submit<H: Host>(&mut self, host: &H, pending: PendingCommand) {
         match self {
-            Self::Streams(streams) => streams.submit(job),
-            Self::Gateway(gateway) => gateway.submit(job),
-            Self::Client(client) => client.submit(host, job),
+            Self::Streams(streams) => streams.submit(pending),
+            Self::Gateway(gateway) => gateway.submit(pending),
+            Self::Client(client) => client.submit(host, pending),
         }
     }
 
@@ -435,7 +435,7 @@ impl Session {
         now: Timestamp,
     ) {
         let reply = reply.and_then(|reply| decode(reply).ok());
-        if !attempt.job.is_ring_append() {
+        if !attempt.pending.is_ring_append() {
             self.is_answered = reply.is_some();
             if reply.is_none() {
                 self.report(fault);

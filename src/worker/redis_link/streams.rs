@@ -91,11 +91,11 @@ impl Streams {
         })
     }
 
-    /// Queues a job on the stream that serves its slot.
-    pub fn submit(&mut self, job: PendingCommand) {
-        let index = part_of(range_of_slot(job.slot()), self.streams.len());
+    /// Queues a command on the stream that serves its slot.
+    pub fn submit(&mut self, pending: PendingCommand) {
+        let index = part_of(range_of_slot(pending.slot()), self.streams.len());
         if let Some(stream) = self.streams.get_mut(index) {
-            stream.pipeline.submit(job);
+            stream.pipeline.submit(pending);
         }
     }
 
