@@ -26,34 +26,44 @@ pub enum Harm {
 }
 
 impl Harm {
-    /// The harm of a warning of `validate`.
-    pub fn from_code(code: Code) -> Self {
-        const MINOR: [Code; 3] = [
-            Code::HiddenMetrics,
-            Code::PathNormalization,
-            Code::RuleUnchecked,
-        ];
-        const UNPROTECTED: [Code; 10] = [
-            Code::Bypassed,
-            Code::GrpcTranscoder,
-            Code::MatcherSkips,
-            Code::RequestChanged,
-            Code::RouteStale,
-            Code::RuleMethod,
-            Code::RulePath,
-            Code::RuleUnreachable,
-            Code::RuleUnrouted,
-            Code::UnreadValue,
-        ];
+    /// The harm of a warning of `validate`. It lists every code, so that a new one needs a decision.
+    #[rustfmt::skip]
+    pub const fn from_code(code: Code) -> Self {
+        match code {
+            Code::HiddenMetrics | Code::PathNormalization | Code::RuleUnchecked => Self::Minor,
 
-        if MINOR.contains(&code) {
-            Self::Minor
-        } else if UNPROTECTED.contains(&code) {
-            Self::Unprotected
-        } else if [Code::Config, Code::ScopeForgeable].contains(&code) {
-            Self::ChosenRisk
-        } else {
-            Self::Failures
+            Code::AmbiguousNumber | Code::BufferLimit | Code::Capabilities | Code::ChangedCoverage
+            | Code::ChangedFingerprint | Code::ChangedFormat | Code::ChangedKey | Code::ChangedLimit
+            | Code::ChangedNamespace | Code::ChangedPolicy | Code::ChangedProtect
+            | Code::ChangedRoute | Code::ChangedScope | Code::ChangedStore | Code::ClusterHeader
+            | Code::DirectCaller | Code::DirectFilters | Code::DirectPrefix | Code::DirectRoute
+            | Code::DirectSkips | Code::DirectTarget | Code::DirectUnchecked | Code::Duplicate
+            | Code::Environment | Code::ExecuteCircuitBreakers | Code::ExecuteCluster
+            | Code::ExecuteContext | Code::ExecuteFilters | Code::ExecuteHttp2
+            | Code::ExecuteListener | Code::ExecuteLoop | Code::ExecuteReport | Code::ExecuteRetries
+            | Code::ExecuteRoutes | Code::ExecuteSocket | Code::ExecuteTimeout | Code::FailOpen
+            | Code::FailurePolicy | Code::FilterDisabled | Code::FilterOrder | Code::GrpcHttp2
+            | Code::GrpcLua | Code::GrpcRefused | Code::GrpcWeb | Code::Hedging
+            | Code::IdleConnections | Code::InternalListener | Code::LinkDrained | Code::Mirroring
+            | Code::ModulePath | Code::Namespace | Code::NativeAttribute | Code::NativeClaims
+            | Code::NoFilter | Code::NoTarget | Code::NotCompared | Code::NotInserted
+            | Code::OverloadManager | Code::PatchTarget | Code::PolicyConflict | Code::ReaderBetween
+            | Code::ReaderMissing | Code::ReaderOrder | Code::ReaderSelection | Code::ReaderUnused
+            | Code::RecordFormat | Code::RedisCluster | Code::RedisFailover | Code::RedisLinkFraming
+            | Code::RedisLinkListener | Code::RedisLinkOld | Code::RedisLinkTcp
+            | Code::RedisOpTimeout | Code::RedisPassword | Code::RedisSocket | Code::RedisUpstream
+            | Code::RedisUrl | Code::RefusedStreams | Code::RemoteModule | Code::Rollout
+            | Code::RouteRetries | Code::RouteRule | Code::RuleHosts | Code::RuleNotBefore
+            | Code::RuleStatuses | Code::SamePrefix | Code::ScopeJwt | Code::StopIteration
+            | Code::StorePerPod | Code::StoreServiceHttp2 | Code::StoreServiceToken
+            | Code::StreamIdleTimeout | Code::TrustRouteRetries | Code::UnknownKind
+            | Code::UnreadFile | Code::UpgradeFilters => Self::Failures,
+
+            Code::Config | Code::ScopeForgeable => Self::ChosenRisk,
+
+            Code::Bypassed | Code::GrpcTranscoder | Code::MatcherSkips | Code::RequestChanged
+            | Code::RouteStale | Code::RuleMethod | Code::RulePath | Code::RuleUnreachable
+            | Code::RuleUnrouted | Code::UnreadValue => Self::Unprotected,
         }
     }
 }
