@@ -1,4 +1,4 @@
-# envoy-idempotency: `make help` lists the targets. Every target may be run again; what has not changed is not redone.
+# envoy-idempotency: `make help-all` lists the targets. Every target may be run again; what has not changed is not redone.
 
 # This comes first, and make 3.81 must understand it: macOS has that version, and a bash that is too old for the scripts.
 OTHER_SYSTEM := $(filter-out Linux,$(shell uname -s 2>/dev/null))
@@ -29,10 +29,21 @@ NATIVE_IF_ASKED := $(if $(filter wasm,$(IDEMPOTENCY_HOST)),,native)
 
 include make/tools.mk make/test.mk make/check.mk make/demo.mk make/release.mk make/bench.mk make/generate.mk
 
+# What a user or a new contributor needs.
+COMMON_TARGETS := setup run demo console build cli check-config quick test test-full book clean
+ALL_HELP = sed -n 's/^\#\#@ \(.*\)/\n\1/p; s/^\([a-z][a-z0-9-]*\):[^\#]*\#\# \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
+
 .PHONY: help
 help:
 	@echo 'envoy-idempotency: unsafe HTTP requests run at most once per Idempotency-Key, in Envoy.'
-	@sed -n 's/^##@ \(.*\)/\n\1/p; s/^\([a-z][a-z0-9-]*\):[^#]*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 26
+	@echo
+	@for target in $(COMMON_TARGETS); do $(ALL_HELP) | grep "^  make $$target[[:blank:]]"; done | expand -t 22
+	@echo
+	@echo '`make help-all` also lists the targets for single tests, benchmarks and releases.'
+
+.PHONY: help-all
+help-all:
+	@$(ALL_HELP) | expand -t 26
 
 ##@ Try it
 

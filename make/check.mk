@@ -34,7 +34,7 @@ lint: clippy lint-rest ## run clippy, rustdoc, shellcheck, ruff, mypy and eslint
 licences: ## check the licences of the crates that ship against deny.toml
 	@scripts/dist.py check-licences
 
-# The parts of other targets, which `make help` leaves out.
+# The parts of other targets, which `make help-all` leaves out.
 
 # What `make test-rest` checks besides its tests. None of it depends on a clock.
 CHECKS := compiled-once lint-scripts lint-workflows licences book planted

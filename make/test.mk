@@ -154,7 +154,7 @@ native-miri: miri-tools ## run Miri over the native module's `unsafe` code, with
 native-asan: asan-tools setup setup-prometheus build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
 	@ENVOY_PATH=$$(scripts/tool.sh envoy) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(SKIP_WASM_ONLY)
 
-# The parts of other targets, which `make help` leaves out.
+# The parts of other targets, which `make help-all` leaves out.
 
 # For the workflow cluster-test.
 .PHONY: kind-cluster

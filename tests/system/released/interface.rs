@@ -265,7 +265,7 @@ async fn the_filter_has_every_released_metric() {
 async fn every_released_make_target_and_shipped_path_exists() {
     let observe = async |build| {
         let root = Build::source(build);
-        // Of 0.4.0 and later releases, only the targets that `make help` lists are stable.
+        // Of 0.4.0 and later releases, only the targets that `make help-all` lists are stable.
         let counts_unlisted_targets =
             !matches!(build, Build::Released(version) if VERSIONS[3..].contains(&version));
         let targets = make_targets(&root)
