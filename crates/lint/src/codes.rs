@@ -91,7 +91,7 @@ codes! {
     }
     ChangedFormat = "changed-format" {
         meaning: "With `--against` or `protect`: `store.redis.format` changes to `compact`. \
-            Versions 0.1.0 and 0.2.0 can't read compact records, and answer a retry with 503 if \
+            Old versions can't read compact records, and answer a retry with 503 if \
             its record is compact.",
         remedy: "[Update every store service and filter first](operate/upgrade.md#change-the-record-format).",
     }
@@ -266,8 +266,8 @@ codes! {
         remedy: "Put it in front of the idempotency filter, or into the execution listener too.",
     }
     ExecuteHttp2 = "execute-http2" {
-        meaning: "Detached requests share connections to the execution listener, as in the files of 0.5.0 and \
-            earlier. Over HTTP/2, one malformed request or response can then fail the running requests of all \
+        meaning: "Detached requests share connections to the execution listener, as in files that an old \
+            version has generated. Over HTTP/2, one malformed request or response can then fail the running requests of all \
             other callers.",
         remedy: "Generate the listener and its cluster again, or take both from `envoy/detached.yaml`. The \
             cluster needs HTTP/1.1 with `max_requests_per_connection: 1`.",
@@ -344,8 +344,8 @@ codes! {
         meaning: "The Wasm module has a rule with `grpc: protect`, and its [Lua filter](guides/grpc.md) is missing, \
             in front, disabled for a route, or skipped by a matcher. That is an error for a detached \
             rule, and a warning for an inline one or if the files can't show it. Another filter between \
-            the two in a chain is an error for both, because a large replay could crash Envoy with a \
-            module of 0.3.0. A listener that takes only gRPC-Web needs none.",
+            the two in a chain is an error for both, because a large replay could crash Envoy with \
+            an old module. A listener that takes only gRPC-Web needs none.",
         remedy: "Put the Lua filter of `envoy/grpc.yaml` right behind the filter, for all covered calls.",
     }
     GrpcRefused = "grpc-refused" {
@@ -552,7 +552,7 @@ codes! {
     }
     RedisLinkOld = "redis-link-old" {
         meaning: "The Redis listener uses the deprecated role `request_end_hold`.",
-        remedy: "Once every Envoy has a module newer than 0.1.0, replace the listener and its clusters with those of \
+        remedy: "Upgrade the module of every Envoy. Then replace the listener and its clusters with those of \
             `envoy/redis.yaml`.",
     }
     RedisLinkTcp = "redis-link-tcp" {

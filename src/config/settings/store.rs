@@ -31,8 +31,8 @@ words! {
     pub enum RecordFormat {
         /// A Redis hash, which every version reads.
         Hash = "hash",
-        /// A Redis string with a compressed response, in less memory. Versions 0.1.0 and 0.2.0
-        /// refuse its retries with 503.
+        /// A Redis string with a compressed response, in less memory. Old versions can't read it,
+        /// and refuse its retries with 503.
         Compact = "compact",
     }
 
