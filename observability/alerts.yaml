@@ -1,4 +1,4 @@
-# Prometheus alert rules for the filter. The names are Envoy's, of /stats/prometheus; docs/operate/monitor.md says what each
+# Prometheus alert rules for the filter. The names are Envoy's, of /stats/prometheus; docs/reference/metrics.md says what each
 # metric counts. `runbook_url` is a path in this repository: `make dist RUNBOOKS=https://…` puts an address before it.
 #
 # `critical` says that a request may have run twice, or that requests are refused or will be within hours: look now.
@@ -455,7 +455,7 @@ groups:
 
 # Envoy's own metrics have the plugin's name, which in a mesh only contains `idempotency`. On Istio, those of the backstop
 # have the `name` of a Gateway's HTTPS server. This group records their sums under the names that the alerts and the
-# dashboard read. On Google's managed Prometheus, delete it: see docs/operate/monitor.md#alerts.
+# dashboard read. On Google's managed Prometheus, delete it: see docs/reference/monitoring.md#googles-managed-prometheus.
 - name: idempotency-plugin-names
   interval: 15s
   rules:

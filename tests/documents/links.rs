@@ -75,6 +75,10 @@ fn the_contents_have_every_page() {
 
 #[test]
 fn what_the_messages_and_the_shipped_files_cite_exists() {
+    const KINDS: [&str; 9] = [
+        "conf", "json", "py", "rs", "service", "sh", "tpl", "txt", "yaml",
+    ];
+
     // Group 1 is the page, and group 2 its anchor, if any.
     let citation = regex::Regex::new(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?").unwrap();
     let folders = [
@@ -87,7 +91,7 @@ fn what_the_messages_and_the_shipped_files_cite_exists() {
     ];
     let sources = folders
         .iter()
-        .flat_map(|folder| ["rs", "yaml", "py"].map(|kind| files(folder, kind)));
+        .flat_map(|folder| KINDS.map(|kind| files(folder, kind)));
 
     for source in sources.flatten() {
         for cited in citation.captures_iter(&read(&source)) {
@@ -101,6 +105,33 @@ fn what_the_messages_and_the_shipped_files_cite_exists() {
             );
         }
     }
+}
+
+#[test]
+fn the_paths_in_the_alerts_the_dashboard_and_the_units_exist() {
+    // The group is a path that begins at the repository's root.
+    let path =
+        regex::Regex::new(r"[\s`(]((?:deploy|envoy|observability|scripts)/[\w/-]+\.\w+)").unwrap();
+    let sources = [
+        files("observability", "yaml"),
+        files("observability", "json"),
+        files("deploy", "service"),
+        files("deploy", "conf"),
+    ];
+
+    let mut checked = 0;
+    for source in sources.concat() {
+        for named in path.captures_iter(&read(&source)) {
+            assert!(
+                project(&named[1]).exists(),
+                "{}: {}",
+                source.display(),
+                &named[1]
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked >= 5, "only {checked} paths are named");
 }
 
 /// Resolves `link` relative to `page`, removing `.` and `..`.
