@@ -177,6 +177,24 @@ fn uploads_that_wait_for_the_store_take_only_their_callers_share() {
     );
 }
 
+/// An upload usually reserves 1 MiB while it waits for the store, which is more than there is here.
+#[test]
+fn the_uploads_of_four_callers_fit_into_a_small_memory_together() {
+    let top = json!({"limits": {"held_bytes": "64KiB"}});
+    let whole = configuration(&top, &any_size(json!({})));
+    let mut proxy = Proxy::with_remote_store(&Memory::default(), &whole);
+
+    let mut uploads = Vec::new();
+    for account in ["alice", "bob", "carol", "dave"] {
+        let id = proxy.begin(&Request::post("k", "").with("x-account-id", account));
+        assert_eq!(proxy.outcome(id), "held", "{account}");
+        uploads.push(id);
+    }
+
+    proxy.serve_from(&mut ReferenceStore::default());
+    assert_eq!(proxy.executions, uploads);
+}
+
 #[test]
 fn duplicates_wait_only_while_their_caller_has_room_for_their_bodies() {
     // Each row has the announced length, and how many of 20 duplicates wait. A duplicate reserves

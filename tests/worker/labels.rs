@@ -7,6 +7,7 @@ use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{ClaimReply, Write};
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
 
 use crate::{LAST_PIECE, MORE_FOLLOWS, configuration};
 
@@ -332,4 +333,28 @@ fn a_424_has_the_id_of_the_request_that_ran() {
         assert_eq!(problem["status"], 424);
         assert_eq!(problem.get("request_id"), expected.as_ref());
     }
+}
+
+/// Behind the store service, the labels of open records may take an eighth of `max_bytes`. That is
+/// 128 KiB here, and the labels of the released claims add up to twice as much.
+#[test]
+fn released_claims_leave_room_for_the_labels_of_new_payments() {
+    let store = json!({"cluster": "link", "service": {}, "max_records": 1000, "max_bytes": "1MiB"});
+    let rule = json!({"labels": [named("order", json!({"header": "x-order"}))]});
+    let whole = configuration(&json!({"store": {"redis": store}}), &rule);
+    let mut proxy = Proxy::with_remote_store(&Memory::default(), &whole);
+    let mut store = ReferenceStore::default();
+    let order = "o".repeat(MAX_VALUE_BYTES);
+
+    for number in 0..512 {
+        let request = Request::post(&format!("k{number}"), "b").with("x-order", &order);
+        let id = proxy.send(&request);
+        proxy.serve_from(&mut store);
+        assert_eq!(proxy.outcome(id), "forwarded", "payment {number}");
+
+        proxy.respond(id, 503, "busy");
+        proxy.serve_from(&mut store);
+    }
+
+    assert_eq!((proxy.executions.len(), store.0.len()), (512, 0));
 }

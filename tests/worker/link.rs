@@ -2,7 +2,7 @@
 //! simulation calls a pipe. The store's timeout is 250 ms.
 
 use idempotency::metrics::{Counter, Gauge};
-use idempotency::worker::host::CalloutError;
+use idempotency::worker::host::{CalloutError, Host as _};
 use serde_json::json;
 use simulation::proxy::{Call, Proxy};
 
@@ -235,4 +235,55 @@ fn a_lost_record_is_reported_once_and_an_expired_one_never() {
             (reported_losses, 3)
         );
     }
+}
+
+/// `redis_proxy` shares a connection among streams, so one lost reply shifts the later ones to
+/// other workers. Both workers are new here, and have sent equally many commands.
+#[test]
+fn a_reply_that_was_meant_for_another_worker_grants_no_claim() {
+    let (mut first, mut redis) = on_redis(json!({}), json!({}));
+    // The simulation's random bytes count upwards, so close draws differ only in their lowest bits.
+    first.host().random(&mut vec![0; 4 << 20]);
+    let mut second = first.another();
+
+    // Each worker has its own Redis for now, so that both go through the loading of the scripts.
+    first.post("earlier", "b");
+    redis.serve(&mut first);
+    second.post("earlier", "b");
+    Redis::default().serve(&mut second);
+
+    let payment = first.post("k", "b");
+    let (first_pipe, claim) = redis.take(&mut first).unwrap();
+    let grant = redis.answer(&claim, first.memory.now());
+    first.receive_from(first_pipe, &grant);
+    assert_eq!(first.outcome(payment), "forwarded");
+
+    let duplicate = second.post("k", "b");
+    let (second_pipe, _) = redis.take(&mut second).unwrap();
+    second.receive_from(second_pipe, &grant);
+    redis.pass(&mut second, SECOND / 4);
+
+    assert!(!second.executions.contains(&duplicate), "it ran twice");
+    assert_eq!(second.outcome(duplicate), "409 in-flight");
+}
+
+/// After a failover, the connection still leads to the old primary, which refuses writes. The
+/// reconnect is due within half a second, and the worker is blocked for longer than that.
+#[test]
+fn a_worker_that_was_blocked_when_its_reconnect_was_due_still_reaches_the_new_primary() {
+    let (mut proxy, mut redis) = with_running_payment();
+    let id = proxy.executions[0];
+
+    redis.is_read_only = true;
+    proxy.respond(id, 201, "paid");
+    redis.serve(&mut proxy);
+    proxy.memory.pass(SECOND);
+
+    for _ in 0..100 {
+        redis.pass(&mut proxy, SECOND / 20);
+        redis.is_read_only = redis.reconnects == 0;
+    }
+
+    assert_eq!(redis.retry(&mut proxy, "b"), "replayed 201 paid");
+    assert_eq!(proxy.executions, [id]);
 }

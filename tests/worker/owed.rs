@@ -282,3 +282,36 @@ fn spilled_writes_follow_a_renamed_cluster_and_never_go_to_another_redis() {
         ("replayed 201 paid", 0)
     );
 }
+
+/// The record of a redirect has the same owner in every Redis. That `stranger` finds it in its own
+/// Redis therefore doesn't show that the writes of `old` belong there.
+#[test]
+fn a_redirect_that_two_stores_have_draws_no_spilled_write_to_the_wrong_one() {
+    let rule = json!({"lock_ttl": "3s", "commit": "after_response"});
+    let (mut old, mut redis) = on_redis(json!({}), rule.clone());
+    let mut successor = old.another();
+    let elsewhere = json!({"store": {"redis": {"cluster": "elsewhere"}}});
+    let mut stranger = Proxy::new(&old.memory, &configuration(&elsewhere, &rule));
+    let mut other_redis = Redis::default();
+
+    let redirected = stranger.post("redirected", "b");
+    other_redis.serve(&mut stranger);
+    stranger.respond_with(redirected, 307, &[("location", "/pay/")], "");
+    other_redis.pass(&mut stranger, SECOND);
+
+    // `old` ends before it has stored the same redirect and the response to a payment.
+    let redirected = old.post("redirected", "b");
+    let payment = old.post("k", "b");
+    redis.serve(&mut old);
+    old.respond_with(redirected, 307, &[("location", "/pay/")], "");
+    old.respond(payment, 201, "paid");
+    old.end();
+
+    // The lease ends meanwhile, so a retry would take over a payment whose response went astray.
+    other_redis.pass(&mut stranger, SECOND * 5);
+    successor.post("another", "b");
+    redis.pass(&mut successor, SECOND * 5);
+
+    assert_eq!(redis.retry(&mut successor, "b"), "replayed 201 paid");
+    assert_eq!(successor.executions.len(), 1, "only `another` has run");
+}

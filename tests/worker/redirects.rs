@@ -10,7 +10,7 @@ use simulation::reference::ReferenceStore;
 
 use crate::attacks::{SETTINGS, Target};
 use crate::redis::{Redis, on_redis};
-use crate::{SECOND, proxy, with_remote_store, with_rule};
+use crate::{MORE_FOLLOWS, SECOND, proxy, with_remote_store, with_rule};
 
 /// Sends requests to a worker, and waits a second after each. The embedded store ignores `redis`.
 struct Client {
@@ -185,6 +185,36 @@ fn a_503_after_an_internal_redirect_does_not_release_the_claim() {
             "{made:?}"
         );
     }
+}
+
+/// A 307 normally releases the key, for the request that follows it. In a second pass it doesn't,
+/// because the first pass has already reached the service.
+#[test]
+fn a_307_after_an_internal_redirect_is_replayed() {
+    let mut proxy = proxy();
+    let first = proxy.post("k", "b");
+    let next = proxy.redirect(first);
+    let second = proxy.send(&next);
+    proxy.respond_with(second, 307, &[("location", "/pay/")], "");
+
+    let retry = proxy.post("k", "b");
+    assert_eq!(proxy.outcome(retry), "replayed 307");
+    assert_eq!(proxy.received[&retry].line("location"), Some("/pay/"));
+    assert_eq!(proxy.executions, [first, second]);
+}
+
+/// There is no response to replay, and the first pass may have taken effect.
+#[test]
+fn a_307_that_is_cut_short_after_an_internal_redirect_ends_as_failed() {
+    let mut proxy = proxy();
+    let first = proxy.post("k", "b");
+    let next = proxy.redirect(first);
+    let second = proxy.send(&next);
+    proxy.response_head(second, 307, &[("location", "/pay/")], MORE_FOLLOWS);
+    proxy.disconnect(second);
+
+    assert_eq!(proxy.retry("b"), "424 failed");
+    assert_eq!(proxy.executions, [first, second]);
 }
 
 #[test]

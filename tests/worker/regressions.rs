@@ -119,6 +119,32 @@ fn under_retain_a_retry_right_after_an_outage_gets_409_and_then_the_replay() {
     assert_eq!((owner.executions.len(), other.executions.len()), (1, 0));
 }
 
+/// The new worker sends nothing during the outage, so only the shared data can tell it of that.
+#[test]
+fn under_retain_a_new_worker_calls_no_running_payment_abandoned_after_an_outage() {
+    let (mut owner, mut redis) = on_redis(json!({}), json!({"on_abandoned": "retain"}));
+    let id = owner.post("k", "b");
+    redis.pass(&mut owner, SECOND);
+
+    // The outage outlasts the lease.
+    let mut new = owner.another();
+    redis.is_down = true;
+    for _ in 0..65 {
+        new.pass(SECOND);
+        owner.pass(Duration::ZERO);
+        redis.serve(&mut owner);
+    }
+
+    // The retry reaches Redis before the owner's renewal does.
+    redis.is_down = false;
+    assert_eq!(redis.retry(&mut new, "b"), "409 in-flight");
+
+    owner.respond(id, 201, "paid");
+    redis.pass(&mut owner, SECOND * 2);
+    assert_eq!(redis.retry(&mut new, "b"), "replayed 201 paid");
+    assert_eq!((owner.executions.len(), new.executions.len()), (1, 0));
+}
+
 #[test]
 fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
     let (mut slow, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
