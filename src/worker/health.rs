@@ -158,14 +158,10 @@ impl Health {
         let Ok(slot) = shared.load(&self.name) else {
             return;
         };
-        let theirs = match WritablePeriod::decode(slot.bytes()) {
-            Some(theirs) if now.since(theirs.until) <= self.gap => Some(theirs),
-            Some(_outdated) => {
-                self.has_failed = true;
-                None
-            }
-            None => None,
-        };
+        let last_shared = WritablePeriod::decode(slot.bytes());
+        let theirs = last_shared.filter(|period| now.since(period.until) <= self.gap);
+        let shows_outage = last_shared.is_some() && theirs.is_none();
+        self.has_failed |= shows_outage;
         if self.probe.is_none() {
             self.writable = theirs;
         }
@@ -174,6 +170,11 @@ impl Health {
             (Some(ours), Some(theirs)) => Some(ours.merge(theirs)),
             (ours, theirs) => ours.or(theirs),
         };
+        // The outdated period stays, because it tells the other workers of the outage too.
+        if shows_outage && merged.is_none() {
+            return;
+        }
+
         let encoded = merged.map_or(NO_PERIOD, WritablePeriod::encode);
         if encoded.as_flattened() != slot.bytes() {
             // After a conflict, the next round shares it.

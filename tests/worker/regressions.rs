@@ -146,6 +146,26 @@ fn under_retain_a_new_worker_calls_no_running_payment_abandoned_after_an_outage(
 }
 
 #[test]
+fn under_retain_a_worker_that_starts_late_in_an_outage_calls_no_running_payment_abandoned() {
+    let (mut owner, mut redis) = on_redis(json!({}), json!({"on_abandoned": "retain"}));
+    let id = owner.post("k", "b");
+    redis.pass(&mut owner, SECOND);
+
+    redis.is_down = true;
+    redis.pass(&mut owner, SECOND * 65);
+    let mut late = owner.another();
+    late.pass(SECOND);
+
+    redis.is_down = false;
+    assert_eq!(redis.retry(&mut late, "b"), "409 in-flight");
+
+    owner.respond(id, 201, "paid");
+    redis.pass(&mut owner, SECOND * 2);
+    assert_eq!(redis.retry(&mut late, "b"), "replayed 201 paid");
+    assert_eq!((owner.executions.len(), late.executions.len()), (1, 0));
+}
+
+#[test]
 fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
     let (mut slow, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let mut other = slow.another();
