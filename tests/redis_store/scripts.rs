@@ -73,7 +73,6 @@ fn only_one_of_many_commands_sends_the_text_of_a_missing_script() {
 }
 
 /// One Redis shows a record in each state. Each of these records has 11 fields.
-/// See fullstackhero/docs#240.
 #[test]
 fn a_record_is_a_hash_that_an_operator_can_read() {
     let redis = RedisServer::start();
@@ -233,7 +232,6 @@ fn every_write_sets_the_records_end() {
     }
 }
 
-/// See johanhaleby/occurrent#659 and denoland/celld#132.
 #[test]
 fn a_lease_runs_out_in_redis_own_time() {
     const SHORT: Duration = Duration::from_millis(200);
@@ -375,7 +373,6 @@ fn dump(redis: &RedisServer, key: &str) -> String {
 }
 
 /// A record that lacks its response is refused in the same way, and is checked on the same Redis.
-/// See theam/facility#196 and constructorfabric/gears-rust#4712.
 #[test]
 fn fingerprints_of_another_version_are_not_compared() {
     let redis = RedisServer::start();

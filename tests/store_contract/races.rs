@@ -294,7 +294,6 @@ fn three_operations_come_out_as_if_one_had_followed_the_other() {
 }
 
 /// The store retries on contention.
-/// See medusajs/medusa#1887.
 #[test]
 fn a_lost_swap_changes_no_reply() {
     let operations = operations(&[1], &[1, 2]);

@@ -45,7 +45,6 @@ fn a_duplicate_of_a_live_execution_gets_409_with_retry_after() {
     assert_eq!(proxy.executions, [first]);
 }
 
-/// See stripe/stripe-ruby#431 and adcontextprotocol/adcp#1742.
 #[test]
 fn retry_after_follows_the_usual_execution_time() {
     let mut proxy = proxy();
@@ -149,7 +148,6 @@ fn a_released_takeover_keeps_the_fingerprint_and_the_attempt_count() {
     );
 }
 
-/// See langwatch/langwatch#6511 and dotnetcore/CAP#1682.
 #[test]
 fn a_slow_execution_keeps_its_lease_while_its_exchange_lives() {
     let mut proxy = with_rule(json!({"lock_ttl": "3s"}));

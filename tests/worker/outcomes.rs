@@ -71,8 +71,6 @@ fn a_changed_precondition_is_what_the_rule_says() {
 }
 
 /// These statuses say that the service has not processed the request, so they release the key.
-/// On a 503, see C-Address-Onboarding-Bridge/C-Address-Onboarding-Bridge-Backend#380.
-/// On a 429, see codatio/codat-docs#1842 and woocommerce/woocommerce-square#106.
 #[test]
 fn a_not_processed_status_gives_the_claim_back() {
     for status in [401, 407, 408, 421, 425, 429, 501, 503] {

@@ -12,7 +12,6 @@ use simulation::reference::ReferenceStore;
 use crate::redis::on_redis;
 use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration, proxy, with_remote_store, with_rule};
 
-/// See jox-sm/deepslate-rpg#104 and nensii21/devlink#773.
 #[test]
 fn two_callers_with_the_same_key_each_run() {
     let mut proxy = proxy();
@@ -34,7 +33,6 @@ fn a_request_without_a_caller_is_refused() {
     assert_eq!(proxy.outcome(nobody), "400 invalid-scope");
 }
 
-/// On a key that a browser adds, see mdn/browser-compat-data#28219 and massif-press/compcon#3107.
 #[test]
 fn a_request_without_a_key_is_refused_or_passes_as_the_rule_says() {
     let keyless = Request::post("", "b").without("idempotency-key");
@@ -368,7 +366,6 @@ fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
     );
 }
 
-/// See gocardless/gocardless-pro-python#12 and stripe/stripe-php#637.
 #[test]
 fn the_log_tells_a_retry_from_a_request_with_a_new_key() {
     let mut proxy = proxy();

@@ -42,7 +42,6 @@ fn a_replay_has_the_lines_that_were_kept_and_no_others() {
     }
 }
 
-/// See GSA/api.data.gov#397.
 #[test]
 fn cors_headers_are_replayed_only_to_the_same_origin() {
     let mut proxy = proxy();
@@ -68,7 +67,6 @@ fn cors_headers_are_replayed_only_to_the_same_origin() {
     }
 }
 
-/// On a response that is too large to store, see gofiber/fiber#4287.
 #[test]
 fn what_was_not_kept_is_a_tombstone_with_status_and_location() {
     let too_long = "x".repeat(MAX_KEPT_BYTES + 1);
@@ -335,7 +333,6 @@ fn after_response_never_holds_a_response() {
 }
 
 /// Headers such as a nonce, a cookie or a date are valid only in the first response.
-/// See VSN2015/concerns_on_rails#47.
 #[test]
 fn a_replay_has_no_line_that_belongs_to_the_first_exchange() {
     let own = [
@@ -415,7 +412,6 @@ fn a_rule_keeps_and_drops_lines_and_names_the_mark_of_a_replay() {
 }
 
 /// The mark is set when a replay is sent, and never kept.
-/// See adcontextprotocol/adcp#569.
 #[test]
 fn a_service_that_marks_its_response_as_a_replay_is_not_believed() {
     let mut proxy = proxy();

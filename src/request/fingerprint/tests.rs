@@ -50,7 +50,6 @@ fn assert_all_differ(targets: &[&str]) {
     }
 }
 
-/// See theam/facility#196.
 #[test]
 fn the_query_counts() {
     assert_all_differ(&["/p", "/p?dry=1", "/p?to=a", "/p?to=b"]);
@@ -80,7 +79,6 @@ fn no_separator_can_move_between_pieces() {
     );
 }
 
-/// See Universal-Commerce-Protocol/samples#239.
 #[test]
 fn bodyless_requests_to_two_paths_differ() {
     assert_ne!(
@@ -114,7 +112,6 @@ fn the_authority_counts_without_case_unless_switched_off() {
     assert_ne!(of(&off, ""), of(&DEFAULT, ""));
 }
 
-/// See theam/facility#196 and adcontextprotocol/adcp#2327.
 #[test]
 fn only_parameters_of_different_names_may_change_places() {
     assert_eq!(
@@ -229,9 +226,6 @@ fn large_queries_are_hashed() {
 }
 
 /// A body is bytes, not the JSON it may be.
-/// On one JSON value in two spellings, see julik/idempo#21.
-/// On texts that a normalisation merges, see erdtman/canonicalize#26 and jinaga/jinaga.js#209.
-/// On a field that changes with each attempt, see asimons81/wp-chatgpt-publisher#14.
 #[test]
 fn a_body_spelled_differently_is_another_request() {
     assert_ne!(
@@ -261,8 +255,6 @@ fn without_body_only_the_head_counts() {
     );
 }
 
-/// On the media type, see mikkelchokolate/Veil#65.
-/// On a method override, see tempesta-tech/tempesta#1369.
 #[test]
 fn listed_headers_count_and_others_do_not() {
     let policy = listing(&["x-http-method-override", "content-type"]);

@@ -584,7 +584,6 @@ mod tests {
         }
     }
 
-    /// See arun0009/idempotent#225 and saleor/saleor#15009.
     #[test]
     fn a_blank_key_is_an_error_never_a_value() {
         for line in [

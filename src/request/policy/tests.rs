@@ -51,7 +51,6 @@ fn suffix(host: &str) -> HostPattern {
     HostPattern::Suffix(host.to_owned())
 }
 
-/// On HEAD, see caddyserver/cache-handler#112.
 /// On the methods, see ietf-wg-httpapi/idempotency#23 and ietf-wg-httpapi/idempotency#44.
 #[test]
 fn safe_methods_pass_even_where_the_route_names_a_rule() {

@@ -366,7 +366,6 @@ mod tests {
             .collect()
     }
 
-    /// See kitokoh/leopardo-hr#8052 and adcontextprotocol/adcp#1856.
     #[test]
     fn a_claim_names_one_key_and_nothing_raw() {
         let operation = claim(Duration::from_secs(60), Duration::from_secs(1));

@@ -143,8 +143,6 @@ fn both_upstreams(builder: envoy::Builder, service: SocketAddr) -> envoy::Builde
 const UPSTREAMS: [&str; 2] = ["/1/", "/2/"];
 
 /// A replay has the same body, whatever the bytes, the framing and the protocol.
-/// On encodings, see VibeTensor/attestix#128 and svix/svix-webhooks#367.
-/// On tests that compare a replay's body, see mikkelchokolate/Veil#567.
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_are_replayed_byte_for_byte() {
     let gzip: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
@@ -277,10 +275,6 @@ fn assert_many_lines_are_kept(replay: &Response, what: &str) {
 }
 
 /// A replay preserves headers, adds none, and has no forbidden body.
-/// On `transfer-encoding`, see headroomlabs-ai/headroom#3019.
-/// On `Location`, `ETag` and `Link`, see VSN2015/concerns_on_rails#47.
-/// On repeated headers, see php-vcr/php-vcr#478 and fossasia/eventyay#1605.
-/// On the content type, see chuanghiduoc/nestjs-fastify-nx#127.
 /// On a replay without a body, see envoyproxy/envoy#36435.
 #[tokio::test(flavor = "multi_thread")]
 async fn heads_are_replayed_line_by_line() {
@@ -436,7 +430,6 @@ async fn assert_request_trailers_end_the_request(
 }
 
 /// Trailers end a message, and a response is replayed with them.
-/// See corazawaf/coraza-proxy-wasm#288.
 #[tokio::test(flavor = "multi_thread")]
 async fn trailers_end_a_request_and_are_replayed_with_a_response() {
     let service = FakeService::start().await;

@@ -266,8 +266,6 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
 }
 
 /// Authentication and authorization run before the filter, so a caller who has lost access gets no replay.
-/// On revoked access, see MCKRUZ/microsoft-agentic-harness#127.
-/// On one-time tokens, see openid/authzen#664.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_does_not_outlive_a_revoked_grant() {
     let (mut envoy, service) = authenticating(by_subject()).with_service().await;
@@ -376,7 +374,6 @@ async fn assert_replays_and_refusals_are_readable(
 }
 
 /// Envoy's CORS filter is in front of this one. The checks share one Envoy.
-/// See superseriousbusiness/gotosocial#1664.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
     let cors = json!({

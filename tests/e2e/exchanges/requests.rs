@@ -358,8 +358,6 @@ async fn assert_arrives_whole(
 }
 
 /// A large body is held until the claim, then forwarded intact. A duplicate is never forwarded.
-/// On the last byte of a large body, see MisskeyIO/misskey#683.
-/// On chunks and frames, see corazawaf/coraza-proxy-wasm#252 and tetratelabs/proxy-wasm-go-sdk#414.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     let (envoy, service) = Envoy::builder().with_service().await;

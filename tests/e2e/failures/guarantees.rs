@@ -117,7 +117,6 @@ async fn send_duplicates(
 }
 
 /// All waiters receive the execution's failure, and none of them runs.
-/// See novuhq/novu#12418.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
     for store in Store::EACH {
@@ -335,7 +334,6 @@ async fn a_silent_owner(silence: Silence) {
 
 /// After a takeover, the store rejects the first owner's late result. Every later retry gets the
 /// takeover's response.
-/// See ArcadeData/arcadedb#5174.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
     a_silent_owner(Silence::Asleep).await;
@@ -429,7 +427,6 @@ async fn assert_names_and_lives_of_three_records(redis: &Redis) {
 }
 
 /// Records in Redis survive a restart, with the expected names and TTLs.
-/// On a crash after the commit, see hyperb1iss/sibyl#349.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);

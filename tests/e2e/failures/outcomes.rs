@@ -387,9 +387,6 @@ async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
 
 /// What provably was not sent runs again, and everything else is kept as failed.
 /// On a timeout or an error after a commit, see ietf-wg-httpapi/idempotency#41.
-/// On an incomplete response, see apache/polaris#3803.
-/// On ending the claim however a response ends, see julik/idempo#22.
-/// On a claim whose request was never sent, see Particular/NServiceBus#5557.
 #[tokio::test(flavor = "multi_thread")]
 async fn unsent_requests_are_released_and_requests_that_may_have_run_are_retained() {
     let faulty = Faulty::start(Envoy::builder()).await;

@@ -387,7 +387,6 @@ async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
 
 /// Every record has an expiry, so `volatile-*` evicts claims like `allkeys-*` does, and a duplicate runs
 /// beside the execution. Under `noeviction` a full Redis refuses what is new, and keeps what it has.
-/// See Aureliolo/synthorg#1693 and adcontextprotocol/adcp#1863.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
     for policy in ["noeviction", "allkeys-lru", "volatile-lru"] {

@@ -101,7 +101,6 @@ async fn race(envoy: &Envoy, service: &FakeService, proto: Protocol, keys: usize
     envoy.settled().await;
 }
 
-/// See mastodon/mastodon#37879.
 #[tokio::test(flavor = "multi_thread")]
 async fn racing_duplicates_run_once_per_key_on_four_workers() {
     let (envoy, service) = Envoy::builder().workers(4).with_service().await;

@@ -117,7 +117,6 @@ fn redis_keeps_the_contract(call: Call, scripts: &Scripts) {
 }
 
 /// Every store operation is safe to repeat.
-/// See redis/go-redis#2985.
 fn redis_keeps_the_contract_where_every_reply_is_lost_once(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
     suite::run_all(&mut OverRedis::new(
@@ -128,7 +127,6 @@ fn redis_keeps_the_contract_where_every_reply_is_lost_once(call: Call, scripts: 
     ));
 }
 
-/// See CSenshi/nestjs-redis#15.
 fn redis_keeps_the_contract_where_it_forgets_every_script(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
     suite::run_all(&mut OverRedis::new(

@@ -95,7 +95,6 @@ fn its_own_owner_is_claimed_after_its_lease_too(subject: &mut dyn Subject) {
 }
 
 /// Every claim expires, even if writes are lost.
-/// See getsentry/sentry#1509.
 fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LIFE - MILLISECOND);

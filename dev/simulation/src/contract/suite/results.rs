@@ -41,7 +41,6 @@ fn a_completed_record_is_answered_as_it_was_written(subject: &mut dyn Subject) {
 }
 
 /// The record's life starts at its completion.
-/// On when `record_ttl` begins, see restatedev/restate#1324.
 /// On a key after its expiry, see ietf-wg-httpapi/idempotency#35 and apache/iceberg#14196.
 fn a_completed_record_expires_from_its_completion(subject: &mut dyn Subject) {
     let key = fresh_key();
@@ -72,7 +71,6 @@ fn a_completed_record_expires_from_its_completion(subject: &mut dyn Subject) {
 }
 
 /// An empty body is a body, and a large one is kept whole.
-/// See Sidarthapati/one_day_delivery#61.
 fn empty_and_falsy_bodies_are_kept(subject: &mut dyn Subject) {
     let large: Vec<u8> = (0..=u16::MAX).flat_map(u16::to_le_bytes).collect();
     let bodies = [&b"\"\""[..], b"0", b"null", b"{}", &large].map(|body| response(200, body));

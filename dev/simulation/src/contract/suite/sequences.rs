@@ -51,7 +51,6 @@ fn a_release_forgets_a_first_attempt_and_no_earlier_one(subject: &mut dyn Subjec
 }
 
 /// Exactly one of two payloads is executed and replayed.
-/// See jcagarcia/grape-idempotency#4.
 fn parallel_payloads_under_one_key_execute_once(subject: &mut dyn Subject) {
     let (key, first) = first_claim(subject);
     let second = Caller::with_key(key).with_fingerprint(2);
