@@ -134,9 +134,9 @@ metrics! {
         /// Store operations without a usable reply.
         StoreErrors = "store_errors",
         /// Requests that found no room for a new record. If a quota is used up, they get 503
-        /// `store-full`. If Redis or the database itself is full, they also count in `store_errors`,
-        /// and `on_store_error` decides their answer. Each attempt to write a response into such a store
-        /// counts too.
+        /// `store-full`. If Redis or the database itself is full, they also count in
+        /// `store_errors`, and `on_store_error` decides their answer. Each attempt to write a
+        /// response into such a store counts too.
         StoreFull = "store_full",
         /// 429: a caller uses more than its share.
         OverShare = "over_share",
@@ -208,8 +208,8 @@ metrics! {
         ShadowSeveralAttempts = "shadow.several_attempts",
         /// Shadow mode: requests of which it can't say what would have happened. The store gave no
         /// usable answer to the claim, or the request could not be read or was answered before its
-        /// body ended. Under a detached rule, also the retry of a request whose route timed out, and
-        /// a retry that failed after the first client had left.
+        /// body ended. Under a detached rule, also the retry of a request whose route timed out,
+        /// and a retry that failed after the first client had left.
         ShadowUnchecked = "shadow.unchecked",
         /// Duplicates that waited for the first execution.
         Waited = "waited",
@@ -283,8 +283,8 @@ metrics! {
         /// The memory that Redis uses, or the size of the database. Of a Redis Cluster, this and
         /// its limit are those of the fullest shard, times the number of shards.
         StoreBytes = "capacity.store_bytes",
-        /// Redis's `maxmemory`, or the database's `store_limit`. For SQLite, it is lower if the disk
-        /// will be full first.
+        /// Redis's `maxmemory`, or the database's `store_limit`. For SQLite, it is lower if the
+        /// disk will be full first.
         StoreBytesLimit = "capacity.store_bytes_limit",
         /// The memory that the detached executions of the fullest worker have reserved, in percent
         /// of the amount at which refusals begin. It keeps a peak for over a minute.

@@ -43,7 +43,8 @@ const SHORTEST: Duration = Duration::from_micros(50);
 /// A size grows to at most this many times its start.
 const MAX_GROWTH: usize = 64;
 
-/// `prepare` makes an input of a size, and `work` is timed on it. Sizes grow until there is something to measure.
+/// `prepare` makes an input of a size, and `work` is timed on it. Sizes grow until there is
+/// something to measure.
 fn assert_linear<I>(what: &str, start: usize, prepare: impl Fn(usize) -> I, work: impl Fn(&I)) {
     let mut size = start;
     loop {

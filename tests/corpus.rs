@@ -1,5 +1,5 @@
-//! Checks the properties of `make fuzz` on every input under `fuzz/corpus/`, and on its truncations and single-byte
-//! mutations.
+//! Checks the properties of `make fuzz` on every input under `fuzz/corpus/`, and on its truncations
+//! and single-byte mutations.
 //!
 //! A property's name in `TARGETS` is also the name of its fuzz target and of its folder of inputs.
 

@@ -30,7 +30,8 @@ const LAYERS: &[&str] = &[
     "metrics", "store", "exchange", "worker", "host",
 ];
 
-/// The folders of `crates/`, from the bottom up. A crate may depend only on the core, and on those before it.
+/// The folders of `crates/`, from the bottom up. A crate may depend only on the core, and on those
+/// before it.
 const CRATES: &[&str] = &[
     "envoy-config",
     "manifest",
@@ -123,8 +124,8 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
     let mut violations = Vec::new();
     for module in &modules {
         for import in &module.imports {
-            // A name that `lib.rs` re-exports is in no layer. Importing it is a violation too, because
-            // it could come from a higher layer.
+            // A name that `lib.rs` re-exports is in no layer. Importing it is a violation too,
+            // because it could come from a higher layer.
             if height(import).is_none() || height(import) > height(&module.path) {
                 violations.push(format!(
                     "{} imports {}",
@@ -145,8 +146,8 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
     assert!(downward > 100, "only {downward} imports were found");
 }
 
-/// A subfolder counts as one module, with the imports of all its files. A folder's `mod.rs` is exempt, because it both declares
-/// the other files and holds what they share.
+/// A subfolder counts as one module, with the imports of all its files. A folder's `mod.rs` is
+/// exempt, because it both declares the other files and holds what they share.
 #[test]
 fn no_modules_of_a_folder_import_each_other_in_a_circle() {
     let modules = modules("src");

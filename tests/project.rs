@@ -1,5 +1,6 @@
 //! Checks of the repository itself: the make targets name what is missing, no test is left out of
-//! the build, the command's tests share code only through the test kit, and git changes no file's bytes.
+//! the build, the command's tests share code only through the test kit, and git changes no file's
+//! bytes.
 
 #![allow(
     clippy::disallowed_names,
@@ -110,8 +111,8 @@ fn declared_modules(sources: &[PathBuf]) -> BTreeSet<PathBuf> {
     declared
 }
 
-/// Whether Cargo builds this file by itself: a file directly in `tests/`, a crate's root, or a file that the
-/// `Cargo.toml` of its package names.
+/// Whether Cargo builds this file by itself: a file directly in `tests/`, a crate's root, or a file
+/// that the `Cargo.toml` of its package names.
 fn is_target(path: &Path) -> bool {
     let (folder, name) = (
         path.parent().unwrap(),
@@ -177,7 +178,8 @@ fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
             assert!(!text.contains(banned), "{path:?} has {banned}");
         }
 
-        // A folder that `system.rs` doesn't declare is a program of its own, so it can't import another.
+        // A folder that `system.rs` doesn't declare is a program of its own, so it can't import
+        // another.
         let inner = path.strip_prefix(root).unwrap();
         let folder = inner.iter().next().unwrap().display();
         if !main.contains(&format!("mod {folder};")) {
@@ -291,8 +293,8 @@ mod git {
         assert_none("`-text` is missing for", &files);
     }
 
-    /// Other bytes matter too: the store service knows the Lua scripts by their digests, the command
-    /// embeds templates, and a shell can't run a script with CRLF.
+    /// Other bytes matter too: the store service knows the Lua scripts by their digests, the
+    /// command embeds templates, and a shell can't run a script with CRLF.
     #[test]
     fn a_checkout_with_autocrlf_changes_no_file() {
         let mut files = Repository::new().files();

@@ -24,8 +24,8 @@ impl ControlGuard {
         self.header.is_some()
     }
 
-    /// Extends `interest` so that the exchange sees the response's head, and then its trailers, while
-    /// they may have the control header.
+    /// Extends `interest` so that the exchange sees the response's head, and then its trailers,
+    /// while they may have the control header.
     pub const fn widen(&self, mut interest: EventInterest) -> EventInterest {
         if self.is_waiting()
             && !self.has_seen_head

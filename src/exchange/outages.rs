@@ -22,7 +22,8 @@ const MAX_TRY_INTERVAL: Duration = Duration::from_secs(4);
 /// A probe may have reached another instance than the request after it, which then tries again.
 const RECONNECTS: u8 = 3;
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
-/// After this time, even a failed probe is followed by a try, because a service may mishandle probes.
+/// After this time, even a failed probe is followed by a try, because a service may mishandle
+/// probes.
 const MAX_TIME_WITHOUT_TRY: Duration = Duration::from_secs(5);
 const RELEASED_PER_RESPONSE: usize = 4;
 

@@ -81,8 +81,8 @@ impl Retry {
         &self.request.route
     }
 
-    /// Lets a request without a turn wait without a try, if its cluster is known to be down and there is room.
-    /// Otherwise returns it, to be sent.
+    /// Lets a request without a turn wait without a try, if its cluster is known to be down and
+    /// there is room. Otherwise returns it, to be sent.
     pub fn wait_untried(
         mut self: Box<Self>,
         cx: &mut StepContext<'_>,
@@ -185,8 +185,8 @@ impl Retry {
 }
 
 impl Request {
-    /// Leaves this request's turn, if it has one, to the next that waits. Otherwise duplicates, which
-    /// never reach the service, would use up the turns.
+    /// Leaves this request's turn, if it has one, to the next that waits. Otherwise duplicates,
+    /// which never reach the service, would use up the turns.
     pub fn pass_turn_on(&mut self, cx: &mut StepContext<'_>) {
         if let Some(service_wait) = &mut self.service_wait
             && std::mem::take(&mut service_wait.has_turn)

@@ -166,8 +166,8 @@ impl<'a> ExecutionReport<'a> {
         !rule.is_direct && reported(headers, REDIRECTED_HEADER).is_some_and(|count| count != b"0")
     }
 
-    /// The host and the path that the execution listener's route has given the request. `None` for a
-    /// listener before 0.10.0, and for a path that the listener may have cut off.
+    /// The host and the path that the execution listener's route has given the request. `None` for
+    /// a listener before 0.10.0, and for a path that the listener may have cut off.
     pub fn sent_target(rule: &Rule, headers: &'a HeaderBlock) -> Option<SentTarget<'a>> {
         if rule.is_direct {
             return None;

@@ -24,8 +24,8 @@ pub const fn is_heavy(held: u64, whole: u64) -> bool {
     held > whole / 4
 }
 
-/// Returns how much must stay free so that no caller exceeds its share. `held` has the amount of each
-/// caller, by its number.
+/// Returns how much must stay free so that no caller exceeds its share. `held` has the amount of
+/// each caller, by its number.
 #[must_use]
 pub fn headroom(held: &BTreeMap<u64, u64>, has_one_caller: bool) -> u64 {
     if has_one_caller {

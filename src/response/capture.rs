@@ -286,7 +286,8 @@ impl Capture {
         matches!(self.kept, Kept::Whole { .. } | Kept::Measured { .. })
     }
 
-    /// The bytes that a response which is only measured would take in the store, before compression.
+    /// The bytes that a response which is only measured would take in the store, before
+    /// compression.
     pub const fn measured_bytes(&self) -> u64 {
         match self.kept {
             Kept::Measured { head_bytes } => head_bytes.saturating_add(self.received),

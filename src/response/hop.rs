@@ -23,8 +23,8 @@ pub(crate) struct SentRequest<'a> {
 }
 
 impl SentRequest<'_> {
-    /// Whether a response that the service has made passes on what a filter has answered to a request
-    /// of the service's own: a refusal, or the 503 of a pause or a failed wait.
+    /// Whether a response that the service has made passes on what a filter has answered to a
+    /// request of the service's own: a refusal, or the 503 of a pause or a failed wait.
     pub(super) fn is_passing_on_refusal(self, headers: &HeaderBlock) -> bool {
         // That 503 looks the same when a second filter on the way sends it for this very request.
         headers.first(REFUSAL_HEADER).is_some()

@@ -50,7 +50,8 @@ pub enum Cause {
 pub enum ProbeResult {
     Answered,
     Failed,
-    /// Envoy has no host for it, as in an `ORIGINAL_DST` cluster, so only a request can find out more.
+    /// Envoy has no host for it, as in an `ORIGINAL_DST` cluster, so only a request can find out
+    /// more.
     NotSent,
 }
 

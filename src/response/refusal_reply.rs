@@ -118,7 +118,8 @@ impl RefusalContext {
         }
     }
 
-    /// Adds the next bytes of the request's body to its checksums. `end` means that they are the last.
+    /// Adds the next bytes of the request's body to its checksums. `end` means that they are the
+    /// last.
     pub(crate) fn update_body(&mut self, chunk: &[u8], end: bool) {
         if let Some(checksums) = &mut self.checksums {
             checksums.update_body(chunk, end);

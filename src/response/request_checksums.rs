@@ -2,7 +2,8 @@
 //!
 //! The key can't tell that, because a service may send its caller's key with a request of its own,
 //! and pass on the refusal. Nor can a token in a header, because a service may forward all headers.
-//! So both filters compare what a proxy leaves as it is: the method, the host, the path and the body.
+//! So both filters compare what a proxy leaves as it is: the method, the host, the path and the
+//! body.
 //!
 //! CRC-32 is enough, because a client gains nothing by a collision that a new key wouldn't give it.
 
@@ -11,7 +12,8 @@ use crc32fast::Hasher;
 use crate::encoding::digits::parse_decimal;
 use crate::http::headers::{HeaderBlock, trim_ows};
 
-/// Has the members `target` (one or more), `length` and `body`, such as `target=31, length=8, body=27`.
+/// Has the members `target` (one or more), `length` and `body`, such as `target=31, length=8,
+/// body=27`.
 pub const REFUSED_REQUEST_HEADER: &str = "x-idempotency-refused-request";
 
 const TARGET: &str = "target";
@@ -101,8 +103,8 @@ impl RequestChecksums {
         members.join(", ")
     }
 
-    /// Whether the headers of a refusal show that it is about this request. Only an execution listener
-    /// reports the `sent` target. Without it, the target that has arrived is compared.
+    /// Whether the headers of a refusal show that it is about this request. Only an execution
+    /// listener reports the `sent` target. Without it, the target that has arrived is compared.
     pub fn match_refusal(&self, refusal: &HeaderBlock, sent: Option<SentTarget<'_>>) -> bool {
         let Some(value) = refusal.first(REFUSED_REQUEST_HEADER) else {
             return false;
@@ -118,8 +120,9 @@ impl RequestChecksums {
             return has_same_body != Some(false);
         }
 
-        // A service may have forwarded the header with an earlier target. So that counts only together
-        // with a body, and only if the request didn't have the header when it arrived here.
+        // A service may have forwarded the header with an earlier target. So that counts only
+        // together with a body, and only if the request didn't have the header when it arrived
+        // here.
         targets.any(|target| target == u64::from(own_target))
             && !self.earlier_targets.contains(&own_target)
             && has_same_body == Some(true)
@@ -127,7 +130,8 @@ impl RequestChecksums {
     }
 
     /// Whether the refused request had the same body, or else the same length. `None` if neither is
-    /// known: a filter doesn't read an upload, and may refuse a request before its body has arrived.
+    /// known: a filter doesn't read an upload, and may refuse a request before its body has
+    /// arrived.
     fn compare_body(&self, value: &[u8]) -> Option<bool> {
         let refused_body = numbers_named(value, BODY).next();
         if let Some((own, refused)) = self.body_checksum().zip(refused_body) {

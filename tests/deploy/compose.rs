@@ -83,7 +83,8 @@ fn envoys_configuration_fits_the_services_and_the_mounted_module() {
     let compose = documents_of("deploy/compose.yaml").remove(0);
     let services = &compose["services"];
 
-    // The configuration finds the services by their names, and the module below the folder that it is mounted in.
+    // The configuration finds the services by their names, and the module below the folder that it
+    // is mounted in.
     let envoy = read("deploy/envoy.yaml");
     for name in [
         "address: payments,",

@@ -178,9 +178,9 @@ fn assert_systemd_accepts(text: &str) {
     assert!(complaint.contains("ProtectSystme"), "{complaint}");
 }
 
-/// A comment in each unit says how to listen on a port below 1024. It must cover all three settings:
-/// a second, empty `CapabilityBoundingSet` would undo the change, and with `PrivateUsers` the
-/// capability doesn't apply to the machine's ports.
+/// A comment in each unit says how to listen on a port below 1024. It must cover all three
+/// settings: a second, empty `CapabilityBoundingSet` would undo the change, and with `PrivateUsers`
+/// the capability doesn't apply to the machine's ports.
 #[test]
 fn the_advice_on_low_ports_names_every_setting_in_the_way() {
     let advice =

@@ -34,7 +34,8 @@ fn each_former_page_and_heading_links_to_its_new_place() {
 
     for row in rows(REDIRECTS) {
         let (old, new) = row.split_once(' ').unwrap();
-        // Only the book redirects a heading of a page that still exists, and `make book` checks that.
+        // Only the book redirects a heading of a page that still exists, and `make book` checks
+        // that.
         let old_page = old.split('#').next().unwrap();
         if project("docs").join(old_page).exists() {
             continue;

@@ -164,7 +164,8 @@ fn plugins<'a>(node: &'a Yaml<'_>) -> Vec<&'a str> {
         .collect()
 }
 
-/// Mermaid ends a statement at a semicolon, also within a text: such a diagram is shown as an error.
+/// Mermaid ends a statement at a semicolon, also within a text: such a diagram is shown as an
+/// error.
 #[test]
 fn no_diagram_has_a_semicolon() {
     let diagrams = blocks("mermaid");

@@ -1,4 +1,5 @@
-//! Checks the documentation against the repository: links lead somewhere, examples work, and what is named exists.
+//! Checks the documentation against the repository: links lead somewhere, examples work, and what
+//! is named exists.
 
 #![allow(
     clippy::disallowed_names,

@@ -1,4 +1,5 @@
-//! End-to-end tests: the compiled filter in a real Envoy, between real clients and recording upstreams.
+//! End-to-end tests: the compiled filter in a real Envoy, between real clients and recording
+//! upstreams.
 
 #![allow(
     clippy::disallowed_names,

@@ -317,8 +317,8 @@ fn the_documented_commands_suffice_for_compact_records() {
     assert!(worker.claim(claim(&claim_ref(1, 2))) == replay(&large));
 }
 
-/// In the usual case, the scripts need only one `SET` for the claim, one for the completion, and one
-/// `GETRANGE` in all.
+/// In the usual case, the scripts need only one `SET` for the claim, one for the completion, and
+/// one `GETRANGE` in all.
 #[test]
 fn a_usual_execution_takes_the_shortcuts() {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));

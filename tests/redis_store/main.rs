@@ -1,5 +1,5 @@
-//! The Redis store against a real Redis: the contract, its scripts in real time, its faults; and a stream whose
-//! replies go astray in every way.
+//! The Redis store against a real Redis: the contract, its scripts in real time, its faults; and a
+//! stream whose replies go astray in every way.
 //!
 //! The macros below declare the test kit's cases twice: for records as hashes (`SCRIPTS`), and as
 //! compact strings.

@@ -75,7 +75,8 @@ fn entries_are_numbered_from_zero_and_wrap_around() {
 #[test]
 fn the_life_of_the_ring_is_extended_and_never_shortened() {
     let redis = RedisServer::start();
-    // Three notes follow each other. Each row has the life asked for, and the ring's life afterwards.
+    // Three notes follow each other. Each row has the life asked for, and the ring's life
+    // afterwards.
     for (life, expected) in [(LIFE, LIFE), (LIFE / 10, LIFE), (LIFE * 2, LIFE * 2)] {
         assert_eq!(note(&redis, [1], life), "noted");
         let left = Duration::from_millis(redis.command(&["PTTL", RING]).parse().unwrap());

@@ -1,5 +1,6 @@
-//! A stream whose replies are dropped, repeated, swapped, delayed, cut or made up: no operation ever gets another's answer, and each is
-//! answered once, in time. The time that it waits for its turn while Redis answers others doesn't count.
+//! A stream whose replies are dropped, repeated, swapped, delayed, cut or made up: no operation
+//! ever gets another's answer, and each is answered once, in time. The time that it waits for its
+//! turn while Redis answers others doesn't count.
 //!
 //! The `Pipeline` is the filter's side of a stream to Redis. No Redis runs here: the test makes up
 //! the replies, and advances the time by a millisecond in each turn. Each operation is a claim,
@@ -116,7 +117,8 @@ impl Stream {
 /// Whether an answer at `now` is in time. The timeout counts from the question or from Redis's last
 /// reply, whichever is later, and the whole wait is at most nine timeouts.
 fn is_in_time(asked_at: Timestamp, replied_at: Timestamp, now: Timestamp) -> bool {
-    // An attempt that begins just before a limit still gets half a timeout. The 30 ms are three ticks.
+    // An attempt that begins just before a limit still gets half a timeout. The 30 ms are three
+    // ticks.
     let tolerance = TIMEOUT / 2 + Duration::from_millis(30);
     now.since(asked_at.max(replied_at)) <= TIMEOUT + tolerance
         && now.since(asked_at) <= 9 * TIMEOUT + tolerance

@@ -258,7 +258,8 @@ fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
 
     let mut reader = writer(&redis, form);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
-    // The reader goes on until it has got a first part of the body. No other reply has 10,000 bytes.
+    // The reader goes on until it has got a first part of the body. No other reply has 10,000
+    // bytes.
     let mut replies = Vec::new();
     while replies.len() < 10_000 {
         replies = reader.send();

@@ -1,4 +1,5 @@
-//! One caller against the table that all callers share. The attacker knows the code and the configuration, but not the table's seed.
+//! One caller against the table that all callers share. The attacker knows the code and the
+//! configuration, but not the table's seed.
 //!
 //! The embedded table puts each record into a bucket of limited size, by a hash with a secret seed.
 //! Aimed keys are those that would share the victim's bucket without that seed. `flood_with_…` and
@@ -97,7 +98,8 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
     // This removes the hook above.
     cas.reset();
 
-    // A worker with seed 3 opens the table later. The workers with seeds 2 and 3 both find the claim.
+    // A worker with seed 3 opens the table later. The workers with seeds 2 and 3 both find the
+    // claim.
     let mut reopened = SharedDataStore::open(cas, "n", &settings, [3; 16]).unwrap();
     for store in [&mut store, &mut reopened] {
         let reply = claim(1, 2).run(store, at(0));
@@ -112,8 +114,8 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
 #[test]
 fn a_table_of_an_earlier_version_is_refused() {
     let cas = FakeCas::default();
-    // The value that describes a table: `IDMG`, the format's version 1, and four sizes of the table.
-    // The old version is what matters here.
+    // The value that describes a table: `IDMG`, the format's version 1, and four sizes of the
+    // table. The old version is what matters here.
     let made_by_0_1_0 = [
         &b"IDMG"[..],
         &[1, 18, 64, 1, 1_000].map(u32::to_le_bytes).concat(),

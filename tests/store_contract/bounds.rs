@@ -275,7 +275,8 @@ mod large {
                 };
                 write(key, key, write_down).run(store, now);
 
-                // After 20 s, the table has long been full. From then on, every 50th key is a sample.
+                // After 20 s, the table has long been full. From then on, every 50th key is a
+                // sample.
                 if key > 4_000 && key.is_multiple_of(50) {
                     least = least.min(bytes_of_bodies(&cas));
                 }
@@ -402,7 +403,8 @@ mod large {
         }
     }
 
-    /// Four workers interleave and crash at arbitrary steps, and the host never exceeds its byte limit.
+    /// Four workers interleave and crash at arbitrary steps, and the host never exceeds its byte
+    /// limit.
     #[test]
     fn bytes_stay_within_max_bytes_under_load() {
         for seed in 0..40 {

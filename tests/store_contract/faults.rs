@@ -110,8 +110,8 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
     }
 }
 
-/// A worker reserves room for a body, writes it, and then publishes it by making its record refer to
-/// it. If the worker dies before that, the room is taken back when another body needs it.
+/// A worker reserves room for a body, writes it, and then publishes it by making its record refer
+/// to it. If the worker dies before that, the room is taken back when another body needs it.
 #[test]
 fn a_leaked_reservation_is_found_within_half_a_minute() {
     let config = table_with_room_for(1, 100, WhenFull::Reject);

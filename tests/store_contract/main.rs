@@ -1,4 +1,5 @@
-//! The stores against their contract, and what only the embedded store has to prove: races, faults and bounds.
+//! The stores against their contract, and what only the embedded store has to prove: races, faults
+//! and bounds.
 //!
 //! The contract is `suite`, the cases that every store must pass. The reference store is a plain
 //! map that follows the same rules. `SharedDataStore` is the embedded store, here on a `FakeCas`: a

@@ -1,4 +1,5 @@
-//! Rules with `max_request_body_bytes: "unlimited"`, whose bodies wait in Envoy's flow control and then stream.
+//! Rules with `max_request_body_bytes: "unlimited"`, whose bodies wait in Envoy's flow control and
+//! then stream.
 //!
 //! A caller's share is three quarters of `held_bytes`, which is 256 MiB by default.
 

@@ -1,4 +1,5 @@
-//! One caller tries to exhaust a worker's shared resources. Other callers must be unaffected, with any store and execution mode.
+//! One caller tries to exhaust a worker's shared resources. Other callers must be unaffected, with
+//! any store and execution mode.
 //!
 //! The attacker is alice, the default caller, and the victim has another `x-account-id`. A caller
 //! gets more of a resource only while it holds at most three times what is free, so a single
@@ -355,7 +356,8 @@ fn the_redirects_of_a_caller_count_towards_its_share() {
 #[test]
 fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
     // Each row says whether all 40 requests have one key, and has the sizes of the body's parts
-    // before and after the store's answer. The share of 1.5 MiB holds fewer than half of the bodies.
+    // before and after the store's answer. The share of 1.5 MiB holds fewer than half of the
+    // bodies.
     for (is_duplicate, early, late) in
         [(false, 100_000, 1), (false, 1, 100_000), (true, 1, 100_000)]
     {
@@ -490,7 +492,8 @@ mod large {
             // The attacker sends 1.75 times as many keys as the store holds.
             for number in 0..RECORDS * 7 / 4 {
                 if number % 16 == 0 {
-                    // Now and then the service answers 503, which releases the key and takes no room.
+                    // Now and then the service answers 503, which releases the key and takes no
+                    // room.
                     let (busy, _) = target.attack(&format!("busy{number}"));
                     target.respond(busy, 503, "");
                 }

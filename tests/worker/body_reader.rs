@@ -71,7 +71,8 @@ fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
 #[test]
 fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
     // Each row has the filter state that the request comes with, and the cause that the log names.
-    // No row has a valid offer: the state is missing, has the invalid version 0, or is past the offer.
+    // No row has a valid offer: the state is missing, has the invalid version 0, or is past the
+    // offer.
     for (state, cause) in [
         (None, "no body reader is in front"),
         (Some("offer 0 1"), "no body reader is in front"),

@@ -1,4 +1,5 @@
-//! A worker on each of the two stores, for scenarios that follow one key from its first request to a retry.
+//! A worker on each of the two stores, for scenarios that follow one key from its first request to
+//! a retry.
 //!
 //! The stores are the embedded one and a simulated Redis. This file has no test of its own.
 
@@ -50,8 +51,8 @@ impl Scenario {
         self.redis.serve(&mut self.proxy);
     }
 
-    /// Asserts that a retry `runs`, or that the service has run only once and the retry is `replayed`, gets `response-not-kept`, or is
-    /// refused as `failed.REASON`.
+    /// Asserts that a retry `runs`, or that the service has run only once and the retry is
+    /// `replayed`, gets `response-not-kept`, or is refused as `failed.REASON`.
     #[track_caller]
     pub fn assert_retry(&mut self, expected: &str, case: &str) -> StreamId {
         self.serve();

@@ -30,7 +30,8 @@ fn object<const N: usize>(members: [(&str, Kind); N]) -> Struct {
     }
 }
 
-/// Builds a request with the verified claim `account`. `shown` is Envoy's serialization of that value alone.
+/// Builds a request with the verified claim `account`. `shown` is Envoy's serialization of that
+/// value alone.
 fn with_claim(claim: Kind, shown: impl AsRef<[u8]>) -> Request {
     let payload = Kind::StructValue(object([("account", claim)]));
     let filter_metadata = [(FILTER.to_owned(), object([("payload", payload)]))]

@@ -195,7 +195,8 @@ fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
     }
 }
 
-/// Lets the store confirm the write. A retry must be replayed, and the worker must hold nothing more.
+/// Lets the store confirm the write. A retry must be replayed, and the worker must hold nothing
+/// more.
 fn assert_stored_and_replayed(proxy: &mut Proxy, store: &mut ReferenceStore) {
     proxy.answer_from(store);
     let retry = proxy.claim_from(store, "amount=1");
@@ -324,8 +325,8 @@ fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connec
 #[rustfmt::skip]
 fn the_listeners_report_decides_the_outcome_as_for_an_inline_execution() {
     let connect = "upstream_reset_before_response_started{remote_connection_failure}";
-    // A row has the listener's headers `DETAILS` and `ATTEMPTS`, the status, the header `REDIRECTED`,
-    // and the retry's outcome. `-` stands for a value that Envoy doesn't have.
+    // A row has the listener's headers `DETAILS` and `ATTEMPTS`, the status, the header
+    // `REDIRECTED`, and the retry's outcome. `-` stands for a value that Envoy doesn't have.
     for (details, attempts, status, redirected, retry) in [
         ("via_upstream", "1", "200", "-", "replayed 200 body"),
         ("via_upstream", "1", "503", "-", "held"),
@@ -388,7 +389,8 @@ fn a_refusal_by_a_second_instance_of_the_filter_frees_the_key() {
     }
 }
 
-/// Such a response comes neither from a correctly configured execution listener nor straight from a service.
+/// Such a response comes neither from a correctly configured execution listener nor straight from a
+/// service.
 #[test]
 #[rustfmt::skip]
 fn an_answer_without_details_proves_only_a_missing_connection() {
@@ -782,8 +784,8 @@ fn a_request_that_turns_inline_by_its_trailers_forbids_retries_too() {
     assert_eq!(proxy.forwarded[&id].line("x-envoy-max-retries"), Some("0"));
 }
 
-/// Envoy's decompressor appends trailers with statistics. Unlike a client's trailers, they don't make
-/// the request run inline.
+/// Envoy's decompressor appends trailers with statistics. Unlike a client's trailers, they don't
+/// make the request run inline.
 #[test]
 fn trailers_that_envoy_added_to_a_request_change_nothing() {
     for kind in KINDS {
@@ -820,8 +822,8 @@ fn a_307_of_a_detached_execution_leaves_the_key_to_the_redirected_request() {
     }
 }
 
-/// The client gets its response although the write fails. The key stays claimed until the outbox has
-/// repeated the write.
+/// The client gets its response although the write fails. The key stays claimed until the outbox
+/// has repeated the write.
 #[test]
 fn a_lost_store_write_is_tried_again_and_the_client_is_answered() {
     for kind in KINDS {
@@ -986,8 +988,8 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
     );
 }
 
-/// The worker keeps only one copy of a large body, inside its write to the store. The client must get
-/// that body even if the write is encrypted, over a limit, or lost.
+/// The worker keeps only one copy of a large body, inside its write to the store. The client must
+/// get that body even if the write is encrypted, over a limit, or lost.
 #[test]
 fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
     for kind in KINDS {

@@ -66,8 +66,8 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
                 .proxy
                 .response_body(id, format!("{rest}: bye"), MORE_FOLLOWS);
 
-            // The filter holds back the second piece until the record is stored. Redis confirms that
-            // only in `serve`, whereas the embedded store does so at once.
+            // The filter holds back the second piece until the record is stored. Redis confirms
+            // that only in `serve`, whereas the embedded store does so at once.
             assert_eq!(seen(&stream).ends_with(begin), stream.is_on_redis);
             stream.serve();
             assert_eq!(seen(&stream), format!("{TEXT}{DONE}: bye"));

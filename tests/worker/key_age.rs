@@ -76,8 +76,9 @@ impl WorkerWithStore {
         worker
     }
 
-    /// Lets one second pass, at the end of which the proxy's time of day is `time`. The worker reads
-    /// that clock in its timer, which runs meanwhile. The store's clock only advances by the second.
+    /// Lets one second pass, at the end of which the proxy's time of day is `time`. The worker
+    /// reads that clock in its timer, which runs meanwhile. The store's clock only advances by the
+    /// second.
     fn set_clock(&mut self, time: u64) {
         let elapsed_afterwards = self.memory.now().as_millis() / 1000 + 1;
         self.proxy.host().unix_offset = time - elapsed_afterwards;
@@ -258,7 +259,8 @@ fn a_key_that_has_grown_old_is_not_taken_over() {
     worker.send(&Request::post(&key, "b"));
     assert_eq!(worker.executions(), 1);
 
-    // The worker crashes while the request runs. The retry comes when the key is over 50 minutes old.
+    // The worker crashes while the request runs. The retry comes when the key is over 50 minutes
+    // old.
     worker.proxy = worker.proxy.another();
     worker.pass(55 * MINUTE);
     worker.set_clock(START + 55 * MINUTE);
@@ -324,8 +326,8 @@ fn an_old_key_does_not_run_unprotected() {
 fn a_body_that_arrives_while_the_failure_is_written_is_not_forwarded() {
     let mut worker = WorkerWithStore::open(Store::Remote, &json!({"fingerprint": {"body": false}}));
     let id = worker.proxy.begin(&Request::post(&key_of(START - TTL), ""));
-    // The store grants the claim. The key is too old, so the worker writes a failed record, which the
-    // store confirms only in `serve`.
+    // The store grants the claim. The key is too old, so the worker writes a failed record, which
+    // the store confirms only in `serve`.
     worker.proxy.answer_from(&mut worker.remote);
     worker.proxy.request_body(id, "b", MORE_FOLLOWS);
     worker.proxy.request_trailers(id, &[("x-sum", "1")]);

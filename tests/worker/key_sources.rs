@@ -528,8 +528,8 @@ fn a_body_that_certainly_has_no_key_is_left_to_missing_key() {
     }
 }
 
-/// The key is `id` together with `success`. The second source, `id` alone, applies only if `success`
-/// is missing, and not if it is malformed.
+/// The key is `id` together with `success`. The second source, `id` alone, applies only if
+/// `success` is missing, and not if it is malformed.
 #[test]
 fn a_part_of_a_source_stands_in_only_where_the_rest_is_missing() {
     let mut proxy =

@@ -1,5 +1,6 @@
-//! A configured limit is usable: traffic gets at least nine tenths of it. The filter keeps some room
-//! back so that one caller can't take everything, which is why a test may accept less than all.
+//! A configured limit is usable: traffic gets at least nine tenths of it. The filter keeps some
+//! room back so that one caller can't take everything, which is why a test may accept less than
+//! all.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -11,8 +12,8 @@ use simulation::proxy::{Memory, Proxy, Request};
 use crate::attacks::{EMBEDDED, EMBEDDED_DETACHED, MEBIBYTE, REDIS, Setting, Target};
 use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration};
 
-/// Three rules. Under the first, each account of [`payment`] is a caller of its own. Under the other
-/// two, all accounts share one scope.
+/// Three rules. Under the first, each account of [`payment`] is a caller of its own. Under the
+/// other two, all accounts share one scope.
 fn crowds() -> [Value; 3] {
     [
         json!({}),
@@ -93,8 +94,8 @@ fn max_records_of_the_embedded_table_fit() {
     for rule in crowds() {
         for limit in [1, 10, 64, 100, 1_000] {
             let mut target = limited(EMBEDDED, json!({"max_records": limit}), rule.clone());
-            // The embedded store's hash table is larger than the limit, by at most a factor of two, so
-            // that uneven hashes don't refuse a key early.
+            // The embedded store's hash table is larger than the limit, by at most a factor of two,
+            // so that uneven hashes don't refuse a key early.
             let ran = target.fill(0, 10);
             assert!(
                 (limit..=limit * 2).contains(&ran),

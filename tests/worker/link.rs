@@ -149,8 +149,8 @@ fn a_reply_that_nobody_asked_for_ends_the_stream() {
     proxy.receive_from(pipe, &stray);
     assert_eq!(proxy.executions.len(), 2);
 
-    // The copy arrives while a duplicate waits for its own reply. The worker must close the pipe and
-    // ask again, instead of running the duplicate.
+    // The copy arrives while a duplicate waits for its own reply. The worker must close the pipe
+    // and ask again, instead of running the duplicate.
     let in_flight = proxy.post("a", "b");
     let (pipe, _) = redis.take(&mut proxy).unwrap();
     proxy.receive_from(pipe, &stray);

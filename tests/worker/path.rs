@@ -30,7 +30,8 @@ pub struct Path {
     down: Direction,
     /// Redis stands still until then, in milliseconds.
     stalled_until: f64,
-    /// The commands for these slots fail at the time-out of `redis_proxy`, which keeps later replies waiting.
+    /// The commands for these slots fail at the time-out of `redis_proxy`, which keeps later
+    /// replies waiting.
     pub hung_slots: Range<u16>,
     /// The most bytes that were on the path at once.
     pub largest_backlog: usize,

@@ -98,7 +98,8 @@ impl Default for Redis {
     }
 }
 
-/// A worker whose records are in Redis. `redis` and `rule` replace fields of `store.redis` and of the rule.
+/// A worker whose records are in Redis. `redis` and `rule` replace fields of `store.redis` and of
+/// the rule.
 pub fn on_redis(redis: Json, rule: Json) -> (Proxy, Redis) {
     let mut store = json!({"redis": {"cluster": "redis-link", "timeout": "250ms"}});
     for (name, value) in redis.as_object().unwrap() {

@@ -274,8 +274,8 @@ fn a_response_that_redis_never_answers_for_keeps_its_lease() {
     }
 }
 
-/// The worker must hold back a release until its pending renewal is answered. A renewal that reached
-/// the store after the release would create the record anew, and block the retry.
+/// The worker must hold back a release until its pending renewal is answered. A renewal that
+/// reached the store after the release would create the record anew, and block the retry.
 #[test]
 fn an_end_waits_for_the_renewal_of_the_pass_before() {
     let (mut proxy, mut store) = (
@@ -350,7 +350,8 @@ fn a_new_worker_takes_nothing_over_right_after_an_outage() {
     assert!(new.executions.is_empty(), "it ran twice");
 }
 
-/// Each configuration creates new workers. If they did not share the store's health, frequent updates would prevent all takeovers.
+/// Each configuration creates new workers. If they did not share the store's health, frequent
+/// updates would prevent all takeovers.
 #[test]
 fn a_new_worker_knows_from_others_that_the_store_answers() {
     let (mut gone, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
@@ -389,8 +390,8 @@ fn a_process_that_slept_takes_nothing_over_from_itself() {
     );
 }
 
-/// A client disconnects during its claim, and the worker is replaced. However late Redis applies the claim, and however soon another
-/// worker adopts the release, the key must not stay blocked.
+/// A client disconnects during its claim, and the worker is replaced. However late Redis applies
+/// the claim, and however soon another worker adopts the release, the key must not stay blocked.
 #[test]
 fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
     // The claim is delayed by 0 to 225 ms, which is within the store's timeout, or by 2 s.

@@ -1,4 +1,5 @@
-//! Estimates how many new keys per second a store sustains, and warns if it holds less than expected.
+//! Estimates how many new keys per second a store sustains, and warns if it holds less than
+//! expected.
 
 use envoy_config::defaults::RATE;
 use envoy_config::quotas::{RESPONSE_BYTES, redis_mebibytes};
@@ -21,9 +22,9 @@ pub enum Server {
     },
 }
 
-/// Estimates the rate from the store's tightest limit and the longest `record_ttl`. Returns it with a
-/// sentence about it. For a Redis without a known limit, there is only a sentence, which says how much
-/// memory the default rate needs.
+/// Estimates the rate from the store's tightest limit and the longest `record_ttl`. Returns it with
+/// a sentence about it. For a Redis without a known limit, there is only a sentence, which says how
+/// much memory the default rate needs.
 pub fn estimate(config: &Config, server: Server) -> (Option<f64>, Option<String>) {
     let Some(store) = config.redis() else {
         return estimate_embedded(config);

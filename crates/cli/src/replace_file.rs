@@ -28,9 +28,9 @@ impl Staged {
     }
 }
 
-/// Prepares to write `content` to `path`, or to where its symbolic links lead. An existing file keeps its
-/// mode, its owner and its group. A new one is created as the shell would, unless one of the
-/// `sources` of the content is closed to others: then it is no more open than they are.
+/// Prepares to write `content` to `path`, or to where its symbolic links lead. An existing file
+/// keeps its mode, its owner and its group. A new one is created as the shell would, unless one of
+/// the `sources` of the content is closed to others: then it is no more open than they are.
 pub fn stage(path: &Path, content: &[u8], sources: &[Metadata]) -> io::Result<Staged> {
     let target = follow_links(path)?;
     let old = target.metadata().ok();

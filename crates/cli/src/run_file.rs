@@ -1,5 +1,5 @@
-//! Completes a bare plugin configuration as `run` or `protect` would, for the commands that check or compare
-//! one.
+//! Completes a bare plugin configuration as `run` or `protect` would, for the commands that check
+//! or compare one.
 
 use std::collections::BTreeSet;
 

@@ -63,7 +63,8 @@ impl Quotas {
     }
 }
 
-/// The memory that Redis needs for this many records, whose responses have `response_bytes` together.
+/// The memory that Redis needs for this many records, whose responses have `response_bytes`
+/// together.
 pub const fn redis_mebibytes(records: u64, response_bytes: u64) -> u64 {
     let record_bytes = records.saturating_mul(MIN_RECORD_BYTES);
     record_bytes

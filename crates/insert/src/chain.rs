@@ -93,8 +93,8 @@ pub struct Detached {
     pub carriers: Vec<String>,
 }
 
-/// Inserts the filter's entries at `filter_index`, and around them those that detached requests need.
-/// All skip the same requests, whose list has this anchor.
+/// Inserts the filter's entries at `filter_index`, and around them those that detached requests
+/// need. All skip the same requests, whose list has this anchor.
 pub fn insert(
     manager: &mut Part,
     filter_index: usize,

@@ -14,10 +14,10 @@
 //!    `access_log` and `tracing` keep its requests in the user's logs and traces, and `pause` adds
 //!    the routes that hold them while the service restarts.
 //!
-//! `direction` then marks the listener for a drain, `resources` adds the listeners and clusters, and
-//! `admin` what is asked for the admin interface. Last,
-//! `validation` checks the result: an error there is a refusal, with the line of the user's
-//! file. `warnings` orders all that is no error.
+//! `direction` then marks the listener for a drain, `resources` adds the listeners and clusters,
+//! and `admin` what is asked for the admin interface. Last, `validation` checks the result: an
+//! error there is a refusal, with the line of the user's file. `warnings` orders all that is no
+//! error.
 //!
 //! The manifest, which is the result of the first reading, never changes, so its paths and indexes
 //! describe the file as the user wrote it.

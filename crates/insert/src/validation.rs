@@ -17,8 +17,9 @@ const UNSAFE_CODES: [Code; 4] = [
     Code::UpgradeFilters,
 ];
 
-/// Runs the checks of `validate` on the printed result, and returns its warnings with their findings.
-/// Refuses the result if it has an error, or a warning in `UNSAFE_CODES`, also an `allowed` one.
+/// Runs the checks of `validate` on the printed result, and returns its warnings with their
+/// findings. Refuses the result if it has an error, or a warning in `UNSAFE_CODES`, also an
+/// `allowed` one.
 pub fn check(
     name: &str,
     printed: &Printed,

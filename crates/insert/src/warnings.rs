@@ -1,5 +1,5 @@
-//! Merges the warnings of one kind, and orders them by their harm, so that the worst is the last that
-//! a terminal shows.
+//! Merges the warnings of one kind, and orders them by their harm, so that the worst is the last
+//! that a terminal shows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,8 @@ pub enum Harm {
 }
 
 impl Harm {
-    /// The harm of a warning of `validate`. It lists every code, so that a new one needs a decision.
+    /// The harm of a warning of `validate`. It lists every code, so that a new one needs a
+    /// decision.
     #[rustfmt::skip]
     pub const fn from_code(code: Code) -> Self {
         match code {

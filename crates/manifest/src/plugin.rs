@@ -116,8 +116,8 @@ impl Plugin {
         self.section(RUN)
     }
 
-    /// The member `envoy` of a bare configuration: the settings of `idempotency protect`, as they are
-    /// written.
+    /// The member `envoy` of a bare configuration: the settings of `idempotency protect`, as they
+    /// are written.
     pub fn envoy(&self) -> Option<&Node> {
         self.section(ENVOY)
     }

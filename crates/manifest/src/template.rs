@@ -37,8 +37,8 @@ pub fn placeholder_line(text: &str, error_line: usize) -> Option<usize> {
     None
 }
 
-/// Returns the first line with code of ytt. That code stands in comments, so the template parses, but
-/// with empty values, and with one copy of what a loop would repeat.
+/// Returns the first line with code of ytt. That code stands in comments, so the template parses,
+/// but with empty values, and with one copy of what a loop would repeat.
 pub fn ytt_line(text: &str) -> Option<usize> {
     for (line, number) in text.lines().zip(1_usize..) {
         let Some((before, code)) = line.split_once("#@") else {

@@ -256,7 +256,8 @@ fn a_response_without_room_leaves_a_tombstone() {
     assert_eq!(workers.kept(0), Kept::whole(900));
     assert_eq!(workers.kept(1), Kept::tombstone_with_headers(1));
 
-    // The headers of further tombstones use up the remaining bytes, so the last has only its status.
+    // The headers of further tombstones use up the remaining bytes, so the last has only its
+    // status.
     for key in 2..100 {
         assert_eq!(
             workers.complete(key, 1, 900),

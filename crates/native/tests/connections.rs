@@ -1,4 +1,5 @@
-//! The native module's connections to Redis in a real Envoy: lost handshakes, stray replies, TLS and passwords.
+//! The native module's connections to Redis in a real Envoy: lost handshakes, stray replies, TLS
+//! and passwords.
 
 #![allow(
     clippy::unwrap_used,
@@ -22,7 +23,8 @@ use tokio::net::TcpStream;
 struct Path {
     /// What clients send is lost.
     drops: AtomicBool,
-    /// The next array that Redis sends, and all later ones on its connection, are those of another command.
+    /// The next array that Redis sends, and all later ones on its connection, are those of another
+    /// command.
     strays: AtomicBool,
     /// The open connections that have never carried a byte.
     lost_handshakes: AtomicUsize,

@@ -391,7 +391,8 @@ async fn assert_racing_duplicates_run_once(wasm: &Envoy, native: &Envoy, service
     assert_eq!(service.executions_of(&key), 1);
 }
 
-/// Signed with `0123456789abcdef0123456789abcdef`. Each of its claims is named after its kind of value.
+/// Signed with `0123456789abcdef0123456789abcdef`. Each of its claims is named after its kind of
+/// value.
 const TOKEN: &str = "Bearer \
     eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhbGljZSIsImVpZ2h0IjoiYWxpY2UxMjMiLCJkaWdpdHMiOiI0MiIsImVzY2FwZXMiOiI\
     8w7xcIlxcXG7wn5iAIiwibnVtYmVyIjo0Miwicm91bmQiOjEwMDAwMDAwMDAwMDAwMDAsImxhcmdlc3QiOjkwMDcxOTkyNTQ3NDA\
@@ -800,7 +801,8 @@ async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
     );
 }
 
-/// Redis and the clock wake streams from other threads while clients disconnect. `IDEMPOTENCY_ABORTS=100000` sets the count.
+/// Redis and the clock wake streams from other threads while clients disconnect.
+/// `IDEMPOTENCY_ABORTS=100000` sets the count.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_leave_while_they_are_woken_break_nothing() {
     const CLIENTS: usize = 32;

@@ -45,7 +45,8 @@ impl Settings {
         })
     }
 
-    /// Like [`Self::resolve`], for the store of a section `envoy` whose paths are relative to `folder`.
+    /// Like [`Self::resolve`], for the store of a section `envoy` whose paths are relative to
+    /// `folder`.
     pub fn for_envoy_store(
         flags: &StoreArgs,
         settings: &StoreSettings,

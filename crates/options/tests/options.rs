@@ -1,4 +1,5 @@
-//! The values that options take. The tests of the CLI cover how flags, variables and the file combine.
+//! The values that options take. The tests of the CLI cover how flags, variables and the file
+//! combine.
 
 #![allow(clippy::unwrap_used, missing_docs)]
 

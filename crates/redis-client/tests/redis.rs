@@ -141,7 +141,8 @@ const IN_TIME: Duration = Duration::from_millis(900);
 async fn assert_commands_fail_in_time(client: &Redis, fault: &str) {
     let commands = all_at_once((0..50).map(async |_| reply(client, &["GET", "a"], TRY).await));
 
-    // The deadline is counted in steps of 10 ms, so a stall of the whole machine costs only one step.
+    // The deadline is counted in steps of 10 ms, so a stall of the whole machine costs only one
+    // step.
     let deadline = async {
         for _ in 0..IN_TIME.as_millis() / 10 {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -799,9 +800,11 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
     assert_pauses(&client, all).await;
 }
 
-/// Sends commands that must fail, and counts the client's attempts meanwhile. A slow machine only lowers their rate.
+/// Sends commands that must fail, and counts the client's attempts meanwhile. A slow machine only
+/// lowers their rate.
 async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
-    // Each shard has an old and a new client. Both pause for 20 ms after a failure, and the new one connects once for two questions.
+    // Each shard has an old and a new client. Both pause for 20 ms after a failure, and the new one
+    // connects once for two questions.
     const MAX_PER_SECOND: usize = SHARDS * (50 + 50 + 25) + 25;
 
     let (began, before) = (Instant::now(), attempts().await);

@@ -1,4 +1,5 @@
-//! `min_replicas` with the filter's scripts, on a single primary, behind a Sentinel and in a cluster.
+//! `min_replicas` with the filter's scripts, on a single primary, behind a Sentinel and in a
+//! cluster.
 //!
 //! The client answers a write only once `WAIT` says that `min_replicas` replicas have it. While too
 //! few replicas confirm (a shortage), a watcher keeps asking for them.

@@ -22,7 +22,8 @@ pub struct Child {
 impl Child {
     /// Call it on the main thread: the kernel kills the child when the calling thread ends.
     pub fn spawn(command: &mut Command) -> io::Result<Self> {
-        // The terminal sends Ctrl-C to a whole group, and the child would drop its requests at once.
+        // The terminal sends Ctrl-C to a whole group, and the child would drop its requests at
+        // once.
         command.process_group(0);
         end_with_parent(command);
 

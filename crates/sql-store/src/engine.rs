@@ -347,7 +347,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Asks whether commits wait for a standby, and queues each change for `Engine::take_new_risks`.
+    /// Asks whether commits wait for a standby, and queues each change for
+    /// `Engine::take_new_risks`.
     fn refresh_commit_mode(&mut self, backend: &mut dyn Backend) -> Result<(), Error> {
         let current = backend.has_synchronous_commits()?;
         let previous = std::mem::replace(&mut self.has_synchronous_commits, current);

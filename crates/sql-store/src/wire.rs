@@ -184,8 +184,8 @@ fn parse_write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<R
     })
 }
 
-/// Encodes the reply to the filter's eviction check. It describes a Redis of the database's size that
-/// evicts nothing, is no cluster, doesn't name its version, and flushes its writes.
+/// Encodes the reply to the filter's eviction check. It describes a Redis of the database's size
+/// that evicts nothing, is no cluster, doesn't name its version, and flushes its writes.
 pub fn encode_description(
     nonce: u64,
     now: Timestamp,

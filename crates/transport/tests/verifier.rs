@@ -12,7 +12,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 const DAY: i64 = 24 * 60 * 60;
 
-/// Makes a certificate for `subject.test` that lasts two days. By default, OpenSSL marks it as a CA.
+/// Makes a certificate for `subject.test` that lasts two days. By default, OpenSSL marks it as a
+/// CA.
 fn self_signed(extensions: &[&str]) -> CertificateDer<'static> {
     let folder = tempfile::tempdir().unwrap();
     let options =

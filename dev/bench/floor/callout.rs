@@ -1,4 +1,5 @@
-//! The least that a direct execution does: it sends the request as a callout, and answers with the body of the response.
+//! The least that a direct execution does: it sends the request as a callout, and answers with the
+//! body of the response.
 
 use super::{PAUSE, REQUEST_BODY, REQUEST_HEADERS, proxy_get_buffer_bytes, proxy_get_header_map_pairs};
 

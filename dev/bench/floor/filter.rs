@@ -1,7 +1,8 @@
-//! The least that a proxy-wasm filter costs: every callback that the filter takes, and nothing in them. With `--cfg holds`
-//! it also holds the request until its body is there, and the end of the response for one callback, as every filter must
-//! that looks at a body before it forwards. With `--cfg reads` it reads each part of a request and its response once.
-//! With `--cfg calls` it sends the request itself (`callout.rs`).
+//! The least that a proxy-wasm filter costs: every callback that the filter takes, and nothing in
+//! them. With `--cfg holds` it also holds the request until its body is there, and the end of the
+//! response for one callback, as every filter must that looks at a body before it forwards. With
+//! `--cfg reads` it reads each part of a request and its response once. With `--cfg calls` it sends
+//! the request itself (`callout.rs`).
 
 #![no_std]
 

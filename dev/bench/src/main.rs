@@ -1,5 +1,6 @@
-//! `make bench`: measures the filter's overhead. The subjects of a section alternate over several rounds, and results
-//! are ratios of medians within one run. The service's execution count validates each run.
+//! `make bench`: measures the filter's overhead. The subjects of a section alternate over several
+//! rounds, and results are ratios of medians within one run. The service's execution count
+//! validates each run.
 //!
 //! | file | owns |
 //! |---|---|
@@ -87,7 +88,8 @@ fn run() -> Fallible<()> {
         None => section::ALL.iter().map(|(name, _)| *name).collect(),
     };
 
-    // Thousands of connections need more than the usual 1,024 files. Envoy and Redis inherit the limit.
+    // Thousands of connections need more than the usual 1,024 files. Envoy and Redis inherit the
+    // limit.
     let files = getrlimit(Resource::Nofile);
     setrlimit(
         Resource::Nofile,

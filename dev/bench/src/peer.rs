@@ -11,7 +11,8 @@ use crate::envoy::{Filter, Variant};
 use crate::load::{Content, Counter, Expected, Keys, Subject, send};
 use crate::{Fallible, wait};
 
-/// A minimal implementation: it sets the key if absent, stores the response under it, and replays that to retries.
+/// A minimal implementation: it sets the key if absent, stores the response under it, and replays
+/// that to retries.
 const WEBDIS: &str = r#"
 local function redis(handle, command)
   local headers, answer = handle:httpCall("webdis",

@@ -22,7 +22,8 @@ pub fn fill(redis: &RedisServer, size: u64) -> Fallible<()> {
     Ok(())
 }
 
-/// Sends a new request twice, and returns the replay. A filter that kept no response would look cheap.
+/// Sends a new request twice, and returns the replay. A filter that kept no response would look
+/// cheap.
 pub fn check_replay(subject: &Subject) -> Fallible<Response> {
     let (request, before) = (
         subject.request(&unique_key(), Setting::USUAL.body),

@@ -46,7 +46,8 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
         .collect();
     let mut order: Vec<usize> = (0..loads.len()).collect();
 
-    // The speed of a shared machine changes within a second, so the turns are short. Each connection still sends several requests.
+    // The speed of a shared machine changes within a second, so the turns are short. Each
+    // connection still sends several requests.
     let turn = Duration::from_millis(
         setting
             .connections
@@ -129,7 +130,8 @@ impl Measured {
             .map(|(_, sample)| sample)
     }
 
-    /// Returns the median of the processor time that a subject takes more than its baseline, in microseconds.
+    /// Returns the median of the processor time that a subject takes more than its baseline, in
+    /// microseconds.
     pub fn added_cpu(&self, name: &str) -> f64 {
         self.added(name, |sample| sample.cpu)
     }

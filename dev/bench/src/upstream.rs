@@ -1,5 +1,6 @@
-//! The benchmark's upstream. It counts requests and returns the same 200 bytes, immediately unless a header asks for a
-//! delay. `/count` tells the number, and [`PAYMENT`] and [`ORDER`] answer with JSON.
+//! The benchmark's upstream. It counts requests and returns the same 200 bytes, immediately unless
+//! a header asks for a delay. `/count` tells the number, and [`PAYMENT`] and [`ORDER`] answer with
+//! JSON.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -158,7 +159,8 @@ async fn answer_call(
     if is_grpc {
         let status =
             HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
-        // `map_frame` hides the length, so that the response has no `content-length`, as those of gRPC's libraries.
+        // `map_frame` hides the length, so that the response has no `content-length`, as those of
+        // gRPC's libraries.
         let message = Full::from(grpc::frame([b'a'; ANSWER - grpc::PREFIX]))
             .map_frame(std::convert::identity);
         *response.body_mut() = message

@@ -1,4 +1,5 @@
-//! `make run-cluster`: two Envoys on a Redis Cluster of six nodes. A primary is killed, and its replica takes its place.
+//! `make run-cluster`: two Envoys on a Redis Cluster of six nodes. A primary is killed, and its
+//! replica takes its place.
 
 use std::time::{Duration, Instant};
 

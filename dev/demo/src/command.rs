@@ -48,7 +48,8 @@ pub fn in_front_of(upstream: &str, [listen, admin]: [SocketAddr; 2]) -> Command 
 }
 
 impl Started {
-    /// Runs the command with the plugin configuration of a shipped Envoy file, and with a rule whose records are settled.
+    /// Runs the command with the plugin configuration of a shipped Envoy file, and with a rule
+    /// whose records are settled.
     pub async fn with_rules_of(file: &str, service: &Service, addresses: [SocketAddr; 2]) -> Self {
         let bootstrap = documents_of(file).remove(0);
         let manager =
@@ -145,7 +146,8 @@ impl Started {
     }
 }
 
-/// The records are in `folder`, and so are the temporary files, which a command that is killed leaves behind.
+/// The records are in `folder`, and so are the temporary files, which a command that is killed
+/// leaves behind.
 fn spawn(arguments: &[OsString], folder: &Path, log: &Path) -> Process {
     let mut command = subcommand("run");
     command

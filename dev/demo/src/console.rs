@@ -1,4 +1,5 @@
-//! `make console`: `idempotency console` on the records of real requests, with a failed charge to resolve.
+//! `make console`: `idempotency console` on the records of real requests, with a failed charge to
+//! resolve.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -141,7 +142,8 @@ impl Case {
     }
 }
 
-/// Sends payments, retries and mistakes for the chart, keeps a payment running, and prints the console's audit lines.
+/// Sends payments, retries and mistakes for the chart, keeps a payment running, and prints the
+/// console's audit lines.
 pub async fn trickle(envoy: Proxy, console: Console) {
     let (mut printed, mut running) = (0, VecDeque::new());
     for round in 0_u32.. {

@@ -1,6 +1,7 @@
-//! `make demo`, `make run-redis` and `make run-cluster`: real Envoys with the filter in front of a demo payments service, and a
-//! story for each store. Every response and execution count is checked; the exit status is 1 if one differs.
-//! `make run UPSTREAM=HOST:PORT` puts the filter in front of a service of the user's. `make console` shows the console.
+//! `make demo`, `make run-redis` and `make run-cluster`: real Envoys with the filter in front of a
+//! demo payments service, and a story for each store. Every response and execution count is
+//! checked; the exit status is 1 if one differs. `make run UPSTREAM=HOST:PORT` puts the filter in
+//! front of a service of the user's. `make console` shows the console.
 #![allow(
     clippy::disallowed_names,
     clippy::expect_used,

@@ -1,4 +1,5 @@
-//! The output: one block for each request, with a mark that says whether the result was as expected.
+//! The output: one block for each request, with a mark that says whether the result was as
+//! expected.
 
 use std::io::IsTerminal as _;
 

@@ -1,4 +1,5 @@
-//! `make run-redis`: two Envoys on one Redis. One Envoy is killed while its request runs, and Redis is stopped.
+//! `make run-redis`: two Envoys on one Redis. One Envoy is killed while its request runs, and Redis
+//! is stopped.
 
 use std::time::Duration;
 

@@ -30,7 +30,8 @@ impl Running {
 
 pub enum Envoys {
     OfTheCommand(Started),
-    /// Started by the demo, to kill one or to load the native module, which the command doesn't contain.
+    /// Started by the demo, to kill one or to load the native module, which the command doesn't
+    /// contain.
     Own(Vec<Envoy>),
 }
 

@@ -1,4 +1,5 @@
-//! The demo payments service. It detects no repetition: it executes and counts every request that reaches it.
+//! The demo payments service. It detects no repetition: it executes and counts every request that
+//! reaches it.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -159,7 +160,8 @@ async fn answer(
     }
 }
 
-/// Settles only a charge that is in the ledger. examples/payments/ also closes a key without one, and verifies the signature.
+/// Settles only a charge that is in the ledger. examples/payments/ also closes a key without one,
+/// and verifies the signature.
 async fn answer_status_query(
     seen: &Seen,
     mut hold: watch::Receiver<bool>,
@@ -186,7 +188,8 @@ fn reply(status: u16, body: &Value) -> Reply {
         .chunk(body.to_string())
 }
 
-/// How often each caller's key was executed, and the last `x-idempotency-attempt` that the filter sent with it.
+/// How often each caller's key was executed, and the last `x-idempotency-attempt` that the filter
+/// sent with it.
 fn report(recorder: &FakeService) -> Value {
     let mut runs = std::collections::BTreeMap::new();
     for seen in recorder

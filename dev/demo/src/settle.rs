@@ -1,4 +1,5 @@
-//! The end of `make demo`: a late answer, and a 424 that says which payment it is and ends without a person.
+//! The end of `make demo`: a late answer, and a 424 that says which payment it is and ends without
+//! a person.
 
 use serde_json::json;
 use testkit::{PATIENCE, Request, Response, poll_until};

@@ -45,7 +45,8 @@ impl Story {
         }
     }
 
-    /// Sends a request through the Envoy number `via`, and checks the response and how often its key has run by then.
+    /// Sends a request through the Envoy number `via`, and checks the response and how often its
+    /// key has run by then.
     pub async fn play(
         &mut self,
         via: usize,
@@ -59,7 +60,8 @@ impl Story {
         response
     }
 
-    /// Retries a request unseen until its outcome is stored, and returns the first answer that is not 409.
+    /// Retries a request unseen until its outcome is stored, and returns the first answer that is
+    /// not 409.
     pub async fn decided(&self, request: &Request) -> Response {
         let decided =
             async || Some(self.envoys[0].ask(request).await).filter(|answer| answer.status != 409);
@@ -104,8 +106,8 @@ impl Story {
         response
     }
 
-    /// Sends concurrent duplicates through all Envoys and returns the executed response. The service waits until a duplicate
-    /// waits for it, which guarantees an overlap.
+    /// Sends concurrent duplicates through all Envoys and returns the executed response. The
+    /// service waits until a duplicate waits for it, which guarantees an overlap.
     pub async fn play_duplicates(&mut self, request: &Request, count: usize) -> Response {
         self.page.request(request, count);
         self.service.hold();
@@ -201,7 +203,8 @@ impl Story {
         self.count(request, runs, differences);
     }
 
-    /// Shows and checks how often the service ran for this request's key, and that it ran for no other since.
+    /// Shows and checks how often the service ran for this request's key, and that it ran for no
+    /// other since.
     pub fn count(&mut self, request: &Request, runs: usize, mut differences: Vec<String>) {
         let caller = ["x-account-id", "idempotency-key"];
         let caller = caller.map(|name| request.value(name).unwrap_or_default().to_owned());
@@ -228,7 +231,8 @@ impl Story {
         sum
     }
 
-    /// Prints the counters and returns whether all expectations were met. Prints Envoy's logs on failure.
+    /// Prints the counters and returns whether all expectations were met. Prints Envoy's logs on
+    /// failure.
     pub async fn conclude(&self) -> bool {
         let mut sums = BTreeMap::<String, u64>::new();
         for envoy in &self.envoys {

@@ -1,4 +1,5 @@
-//! The plugin configuration, from JSON and from a protobuf Struct; and the paths and hosts that it covers.
+//! The plugin configuration, from JSON and from a protobuf Struct; and the paths and hosts that it
+//! covers.
 
 use std::collections::BTreeSet;
 
@@ -171,8 +172,8 @@ pub fn config_struct(data: &[u8]) {
     }
 }
 
-/// Input: a pattern, an authority and a path, one per line. The pattern is tried as a regular expression, a
-/// literal path, a prefix and a host.
+/// Input: a pattern, an authority and a path, one per line. The pattern is tried as a regular
+/// expression, a literal path, a prefix and a host.
 pub fn path_match(data: &[u8]) {
     let [pattern, authority, path] = super::lines(data);
     let Ok(pattern) = std::str::from_utf8(pattern) else {
@@ -180,7 +181,8 @@ pub fn path_match(data: &[u8]) {
     };
     let bare = path.split(|byte| *byte == b'?').next().unwrap_or_default();
 
-    // A rule matches canonical paths exactly as its pattern does. For other paths it may match more.
+    // A rule matches canonical paths exactly as its pattern does. For other paths it may match
+    // more.
     let is_plain = !bare.ends_with(b"/")
         && bare.starts_with(b"/")
         && !bare.windows(2).any(|pair| pair == b"//")

@@ -167,7 +167,8 @@ impl Written {
     }
 }
 
-/// Two messages have one fingerprint only if they have one value. Without repeated keys, the reverse holds too.
+/// Two messages have one fingerprint only if they have one value. Without repeated keys, the
+/// reverse holds too.
 fn reordered_maps(random: &mut Rng) {
     let one = Written::random(random, 3);
     let mut other = one.clone();

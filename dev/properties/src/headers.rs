@@ -97,7 +97,8 @@ pub(super) fn text_block(data: &[u8]) -> HeaderBlock {
     HeaderBlock::from_pairs(lines.map(|line| super::split_once(line, b": ").unwrap_or((line, b""))))
 }
 
-/// Input: a stored response's `name: value` headers, a `---` line, and Envoy's headers for the replay.
+/// Input: a stored response's `name: value` headers, a `---` line, and Envoy's headers for the
+/// replay.
 pub fn response_head(data: &[u8]) {
     let (response, made) = super::split_once(data, b"\n---\n").unwrap_or((data, b""));
     let (response, made) = (text_block(response), text_block(made));

@@ -45,8 +45,8 @@ fn seen(proxy: &Proxy, id: StreamId) -> Option<(u16, &[u8])> {
         .map(|Message { status, body, .. }| (*status, body.as_slice()))
 }
 
-/// Each line of the input is a step of the attacker. What it sees is the same whether the victim is there or not, and the victim is
-/// served as if it were alone.
+/// Each line of the input is a step of the attacker. What it sees is the same whether the victim is
+/// there or not, and the victim is served as if it were alone.
 pub fn isolation(data: &[u8]) {
     let config = configuration();
     let mut shared = Proxy::open(&Memory::default(), &config, false);
@@ -139,7 +139,8 @@ fn attack(proxy: &mut Proxy, steps: &[&[u8]]) -> Vec<Sight> {
     answers
 }
 
-/// Parses `key|body|name: value|…`. As in HTTP, values exclude line endings. Authentication sets the account.
+/// Parses `key|body|name: value|…`. As in HTTP, values exclude line endings. Authentication sets
+/// the account.
 fn request(fields: &[u8]) -> Request {
     let mut fields = fields.split(|byte| *byte == b'|');
     let mut next = || fields.next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Properties of `key.from`. The reference is how version 0.2.0 reads a key, because its records outlive it.
+//! Properties of `key.from`. The reference is how version 0.2.0 reads a key, because its records
+//! outlive it.
 
 use std::rc::Rc;
 
@@ -35,7 +36,8 @@ impl Attributes for NoAttributes {
     }
 }
 
-/// Input lines: `content-type`, the query, `ce-id`, `ce-source`, then the body. An empty header is absent.
+/// Input lines: `content-type`, the query, `ce-id`, `ce-source`, then the body. An empty header is
+/// absent.
 pub fn key_sources(data: &[u8]) {
     let [media_type, query, id, source, body] = super::lines(data);
     let path = [b"/?", query].concat();
@@ -84,7 +86,8 @@ fn digests(rule: &Rc<Rule>, head: &RequestHead<'_>, body: &[u8]) -> RequestDiges
     hasher.finish()
 }
 
-/// A body that the parser accepts has the same key, or none, when other bytes make the parser give up.
+/// A body that the parser accepts has the same key, or none, when other bytes make the parser give
+/// up.
 fn check_other_bytes(rule: &Rule, body: &[u8]) {
     const JSON: &str = "application/json";
     const FORM: &str = "application/x-www-form-urlencoded";
@@ -116,7 +119,8 @@ fn check_other_bytes(rule: &Rule, body: &[u8]) {
     }
 }
 
-/// In 0.2.0 an invalid value anywhere is fatal, an unparsed body has no values, and all complete sources must agree.
+/// In 0.2.0 an invalid value anywhere is fatal, an unparsed body has no values, and all complete
+/// sources must agree.
 fn legacy_key(
     rule: &Rule,
     head: &RequestHead<'_>,

@@ -1,7 +1,8 @@
 //! Properties that must hold for all inputs. Each function takes bytes and panics on a violation.
 //!
-//! The fuzz targets search for violations, and `tests/corpus.rs` replays the corpus in the ordinary tests. Reference
-//! implementations are libraries, or simple code written independently of the product.
+//! The fuzz targets search for violations, and `tests/corpus.rs` replays the corpus in the ordinary
+//! tests. Reference implementations are libraries, or simple code written independently of the
+//! product.
 
 #![allow(
     clippy::disallowed_names,

@@ -107,7 +107,8 @@ fn read(data: &[u8], depth: usize) -> Option<(usize, usize)> {
 
 /// Feeds the input in two chunks to a Redis stream with three pending operations.
 ///
-/// Each ticket gets one answer of the right kind. A reply is accepted only if it identifies its operation.
+/// Each ticket gets one answer of the right kind. A reply is accepted only if it identifies its
+/// operation.
 pub fn redis_reply(data: &[u8]) {
     const TIMEOUT: Duration = Duration::from_millis(100);
     for cut in [0, data.len() / 2] {

@@ -158,7 +158,8 @@ fn means_request(headers: &HeaderBlock, body: &[u8]) -> Meaning {
 
 const LONGEST: usize = 24;
 
-/// Two callers with a line `---` between them: an attribute in the first line, then `name: value` lines.
+/// Two callers with a line `---` between them: an attribute in the first line, then `name: value`
+/// lines.
 pub fn scope(data: &[u8]) {
     let (one, other) = super::split_once(data, b"\n---\n").unwrap_or((data, data));
     let by_header = super::plugin(

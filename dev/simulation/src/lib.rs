@@ -1,6 +1,8 @@
-//! Test doubles that need no process, socket or real clock, and the contract that every store must keep.
+//! Test doubles that need no process, socket or real clock, and the contract that every store must
+//! keep.
 //!
-//! The fuzz targets depend on this crate, so its dependencies stay few. What needs a real Envoy or Redis is in `testkit`.
+//! The fuzz targets depend on this crate, so its dependencies stay few. What needs a real Envoy or
+//! Redis is in `testkit`.
 
 #![allow(
     clippy::disallowed_names,

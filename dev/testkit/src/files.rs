@@ -14,7 +14,8 @@ pub fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The targets of the Makefile in `root` and of the files that it includes, each with whether `make help-all` lists it.
+/// The targets of the Makefile in `root` and of the files that it includes, each with whether `make
+/// help-all` lists it.
 pub fn make_targets(root: impl AsRef<Path>) -> BTreeMap<String, bool> {
     let root = root.as_ref();
     let text: String = files(root.join("make"), "mk")

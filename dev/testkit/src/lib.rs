@@ -1,5 +1,5 @@
-//! Fixtures for tests, demos and benchmarks: real Envoy and Redis, a recording upstream, and byte-exact
-//! clients.
+//! Fixtures for tests, demos and benchmarks: real Envoy and Redis, a recording upstream, and
+//! byte-exact clients.
 
 #![allow(
     clippy::disallowed_names,
@@ -83,7 +83,8 @@ pub fn unique_key() -> String {
     Uuid::new_v4().to_string()
 }
 
-/// The smallest useful plugin configuration: the embedded store and one rule for every POST and PATCH.
+/// The smallest useful plugin configuration: the embedded store and one rule for every POST and
+/// PATCH.
 pub fn default_plugin() -> Value {
     json!({
         "store": {"shared_data": {}},

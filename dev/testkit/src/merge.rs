@@ -1,6 +1,7 @@
 //! Patches and fragments of configurations.
 
-/// JSON Merge Patch (RFC 7396): objects merge member by member; a `null` removes the member; anything else replaces.
+/// JSON Merge Patch (RFC 7396): objects merge member by member; a `null` removes the member;
+/// anything else replaces.
 pub use json_patch::merge as deep_merge;
 use serde_json::Value;
 

@@ -24,7 +24,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `command` with its output appended to the file `log`. Panics if there is no such program.
+    /// Starts `command` with its output appended to the file `log`. Panics if there is no such
+    /// program.
     pub fn start(mut command: Command, log: impl Into<PathBuf>) -> Process {
         let (name, log) = (name_of(&command), log.into());
         let output = File::options().create(true).append(true).open(&log);
@@ -46,7 +47,8 @@ impl Process {
         }
     }
 
-    /// Starts a server and waits until it listens at `addr`. Fails with the log's tail on exit or timeout.
+    /// Starts a server and waits until it listens at `addr`. Fails with the log's tail on exit or
+    /// timeout.
     pub async fn serving(
         command: Command,
         log: impl Into<PathBuf>,
@@ -131,7 +133,8 @@ impl Process {
         self.signal(libc::SIGHUP);
     }
 
-    /// Signals it with all that it has started, as a key of a terminal does. They may all have ended.
+    /// Signals it with all that it has started, as a key of a terminal does. They may all have
+    /// ended.
     pub fn signal_group(&self, signal: i32) {
         // SAFETY: the group is that of our child, and its id is not reused while it has members.
         unsafe { libc::kill(-self.pid().cast_signed(), signal) };
@@ -157,8 +160,9 @@ impl Process {
         );
     }
 
-    /// Sends SIGKILL and waits. Returns the exit status if the process had ended by itself. A crash that is under way
-    /// counts: its signal shows in the status even if the kill comes before the end.
+    /// Sends SIGKILL and waits. Returns the exit status if the process had ended by itself. A crash
+    /// that is under way counts: its signal shows in the status even if the kill comes before the
+    /// end.
     pub fn kill(&mut self) -> Option<String> {
         // It may have ended already.
         let _ = self.child.kill();
@@ -173,7 +177,8 @@ impl Process {
         }
     }
 
-    /// The last lines of its log. It can't panic, because a drop calls it when the log's folder may be gone.
+    /// The last lines of its log. It can't panic, because a drop calls it when the log's folder may
+    /// be gone.
     pub fn log_tail(&self) -> String {
         tail(&self.read_log().unwrap_or_default())
     }
@@ -304,7 +309,8 @@ pub fn peak_resident_bytes(pid: u32) -> u64 {
     memory_status(pid, "VmHWM:")
 }
 
-/// Raises the soft limit of open files for this process and its later children. Panics if the hard limit is lower.
+/// Raises the soft limit of open files for this process and its later children. Panics if the hard
+/// limit is lower.
 pub fn allow_open_files(count: u64) {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
@@ -348,8 +354,8 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 
 type Order = (Command, mpsc::Sender<io::Result<Child>>);
 
-/// Forks on one thread that lives as long as the process: the death signal of a child is sent when the thread that
-/// forked it ends, and the threads of tests end early.
+/// Forks on one thread that lives as long as the process: the death signal of a child is sent when
+/// the thread that forked it ends, and the threads of tests end early.
 fn spawn(command: Command) -> io::Result<Child> {
     static SPAWNER: LazyLock<mpsc::Sender<Order>> = LazyLock::new(|| {
         let (orders, inbox) = mpsc::channel::<Order>();

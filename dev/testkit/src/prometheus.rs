@@ -57,7 +57,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts with the project's alert rules, and scrapes the `live` admin addresses four times a second as job `live`.
+    /// Starts with the project's alert rules, and scrapes the `live` admin addresses four times a
+    /// second as job `live`.
     pub async fn start(history: &History, live: &[SocketAddr]) -> Prometheus {
         Self::with_rules(
             history,

@@ -1,4 +1,5 @@
-//! The modules and tools that tests need. Make passes them in environment variables; under a plain `cargo test`, this module provides them.
+//! The modules and tools that tests need. Make passes them in environment variables; under a plain
+//! `cargo test`, this module provides them.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -182,7 +182,8 @@ fn check_records_fit(max_records: &Field<u32>, max_bytes: &Field<u64>, problems:
 const TIMEOUTS_IN_LEASE: u32 = 4;
 /// An operation waits for its turn for this many timeouts.
 pub const QUEUED_TIMEOUTS: u32 = 8;
-/// That many of the timeouts for an SQL store would outlast a gateway's timeout, and a stop of Envoy.
+/// That many of the timeouts for an SQL store would outlast a gateway's timeout, and a stop of
+/// Envoy.
 const SQL_QUEUE_TIME: Duration = Duration::from_secs(8);
 
 /// The longest `store.redis.timeout` that the rules allow.

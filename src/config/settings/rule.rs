@@ -217,11 +217,12 @@ settings! {
         /// 504, which tells it to retry with the same key, and the execution goes on. Without it,
         /// the client waits for the end.
         respond_timeout: Duration [Span("100ms", "1h", "10s")];
-        /// How long a detached request [waits for a service](operate/restart.md#how-long-payments-wait)
-        /// that is down or paused, before it gets 503. Only a request that has provably not reached
-        /// the service is sent again. It must be below `respond_timeout`, which includes this wait,
-        /// and below `execute_timeout`. A rule whose own timeout is too short for the wait in `defaults`
-        /// waits for two thirds of that timeout.
+        /// How long a detached request [waits for a
+        /// service](operate/restart.md#how-long-payments-wait) that is down or paused, before it
+        /// gets 503. Only a request that has provably not reached the service is sent again. It
+        /// must be below `respond_timeout`, which includes this wait, and below `execute_timeout`.
+        /// A rule whose own timeout is too short for the wait in `defaults` waits for two thirds of
+        /// that timeout.
         wait_for_service: Duration [Span("0s", "5m", "10s")] = "0s";
         /// What is stored with a claim, so that a failed or abandoned record [says which request it
         /// was](operate/resolve.md#labels). A completed record drops it.

@@ -55,8 +55,8 @@ const URLS: Items<String> = list(
 
 /// The size of a table in shared data.
 const TABLE_BYTES: RangeInclusive<u64> = 1024 * 1024..=64 * 1024 * 1024 * 1024;
-/// The quotas of a store outside Envoy, which only count. They allow about 30,000 new keys per second
-/// for a day.
+/// The quotas of a store outside Envoy, which only count. They allow about 30,000 new keys per
+/// second for a day.
 pub const QUOTA_RECORDS: RangeInclusive<u64> = 1..=4_000_000_000;
 pub const QUOTA_BYTES: RangeInclusive<u64> = 1 << 20..=64 << 40;
 

@@ -29,8 +29,8 @@ pub(super) struct OtherClaim {
 pub(super) enum RedirectLookup {
     /// That of this request, which then gets the redirect again.
     Own(Option<OtherClaim>),
-    /// That of the running request. After a double click, the duplicate may claim the key before the
-    /// first request has followed its redirect. It will be redirected too, and release the key.
+    /// That of the running request. After a double click, the duplicate may claim the key before
+    /// the first request has followed its redirect. It will be redirected too, and release the key.
     Other(OtherClaim),
 }
 

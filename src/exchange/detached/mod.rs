@@ -77,7 +77,8 @@ impl Request {
         };
 
         let has_waited = self.service_wait.is_some();
-        // The release of a takeover leaves an abandoned record, and each try would take it over again.
+        // The release of a takeover leaves an abandoned record, and each try would take it over
+        // again.
         let may_wait = protected && claim.attempt == 1 && !self.rule.wait_for_service.is_zero();
         let mut retry = may_wait.then(|| Box::new(Retry::new(&mut self, digests, cx)));
 

@@ -8,7 +8,8 @@
 //! room from `enforce`.
 //!
 //! Envoy cancels a request whose client leaves, or whose route times out. If `enforce` would have
-//! detached it, it would have gone on, so its record is completed, with a mark in place of a status.
+//! detached it, it would have gone on, so its record is completed, with a mark in place of a
+//! status.
 //!
 //! ```text
 //! Hashing

@@ -1,14 +1,14 @@
 //! Tracks one Redis operation and interprets its replies.
 //!
-//! A pending command is an operation in progress. It has one step, or several for a large response. Each
-//! sending of a step is an attempt, and has a nonce: a number that its reply repeats. A script's
-//! text is its Lua source.
+//! A pending command is an operation in progress. It has one step, or several for a large response.
+//! Each sending of a step is an attempt, and has a nonce: a number that its reply repeats. A
+//! script's text is its Lua source.
 //!
 //! What a reply says of its operation:
 //!
 //! - what its script says: is answered, or takes its next step
-//! - `-NOSCRIPT`: was not executed: once more, with the script's text, unless another command is about
-//!   to bring it
+//! - `-NOSCRIPT`: was not executed: once more, with the script's text, unless another command is
+//!   about to bring it
 //! - `late`: was not executed: once more, by the clock that the reply shows
 //! - another `-` reply that is transient: may have been executed: once more while time remains,
 //!   else unavailable
@@ -17,8 +17,8 @@
 //! - none in time, or the stream ended: may have been executed: once more while time remains, else
 //!   unavailable
 //!
-//! Each step has the store's timeout. A command that waits for its turn while Redis answers others has
-//! not timed out, until its queue deadline.
+//! Each step has the store's timeout. A command that waits for its turn while Redis answers others
+//! has not timed out, until its queue deadline.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -320,8 +320,8 @@ impl PendingCommand {
             || (self.failures == 0 && now >= self.queue_deadline)
     }
 
-    /// Extends the deadline of a command that leaves its queue, so that waiting while Redis answered
-    /// others doesn't count against its timeout.
+    /// Extends the deadline of a command that leaves its queue, so that waiting while Redis
+    /// answered others doesn't count against its timeout.
     pub(super) fn extend_deadline(&mut self, replied_at: Timestamp, context: &Context) {
         self.deadline = self.deadline_after(replied_at, context);
     }
@@ -331,9 +331,9 @@ impl PendingCommand {
         self.deadline = self.deadline.max(now.after(context.attempt_timeout()));
     }
 
-    /// Returns the command's deadline, given that Redis last answered at `replied_at`. Until an attempt
-    /// fails, the timeout counts from that answer, because a command that only waits for its turn has
-    /// not timed out.
+    /// Returns the command's deadline, given that Redis last answered at `replied_at`. Until an
+    /// attempt fails, the timeout counts from that answer, because a command that only waits for
+    /// its turn has not timed out.
     fn deadline_after(&self, replied_at: Timestamp, context: &Context) -> Timestamp {
         if self.failures == 0 {
             self.deadline.max(replied_at.after(context.timeout))
@@ -444,8 +444,8 @@ impl PendingCommand {
         argv.extend([identity.unwrap_or(text(ABSENT)), labels.as_bytes().into()]);
     }
 
-    /// Interprets the reply to the current attempt, and returns whether the command has ended, goes on,
-    /// or got the reply of another one. Also learns Redis's clock from it.
+    /// Interprets the reply to the current attempt, and returns whether the command has ended, goes
+    /// on, or got the reply of another one. Also learns Redis's clock from it.
     #[must_use]
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
         let values = match reply {
@@ -516,8 +516,9 @@ impl PendingCommand {
         Ok(Some(Answer::Write(Ok(read_write(words)?))))
     }
 
-    /// Reads the reply to a claim with this fingerprint. Returns its result, or `None` if the command
-    /// goes on: with a download, or with another claim while the response is being uploaded.
+    /// Reads the reply to a claim with this fingerprint. Returns its result, or `None` if the
+    /// command goes on: with a download, or with another claim while the response is being
+    /// uploaded.
     fn read_claim_reply(
         &mut self,
         fingerprint: Fingerprint,
@@ -539,7 +540,8 @@ impl PendingCommand {
         Ok(None)
     }
 
-    /// Resets the attempts and the timeout for the command's next step, and has the command sent again.
+    /// Resets the attempts and the timeout for the command's next step, and has the command sent
+    /// again.
     fn begin_step(mut self, context: &Context, now: Timestamp) -> Settled {
         self.call = Call::Name;
         self.failures = 0;
@@ -559,8 +561,8 @@ impl PendingCommand {
         Settled::Again(self)
     }
 
-    /// Handles an error reply or an unusable one: sends the command again if the script was missing,
-    /// and otherwise fails the attempt or the command.
+    /// Handles an error reply or an unusable one: sends the command again if the script was
+    /// missing, and otherwise fails the attempt or the command.
     fn on_fault(mut self, fault: Fault, context: &mut Context, now: Timestamp) -> Settled {
         match fault {
             Fault::NoScript if self.call == Call::Name => {
@@ -640,8 +642,8 @@ impl PendingCommand {
         }
     }
 
-    /// Ends the command with `error`. A claim that has already seen a record answers `Interrupted` or
-    /// its last reply instead, because `error` could let the request run unprotected.
+    /// Ends the command with `error`. A claim that has already seen a record answers `Interrupted`
+    /// or its last reply instead, because `error` could let the request run unprotected.
     fn answer_error(self, error: StoreError) -> Settled {
         let Command::Operation { ticket, operation } = self.command else {
             return Settled::Eviction(None);

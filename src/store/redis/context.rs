@@ -42,7 +42,8 @@ pub struct Context {
     pub(super) downloads: Rc<Budget>,
     /// When a script last ran.
     pub(super) replied_at: Option<Timestamp>,
-    /// How many more bytes may be inflated for the tombstones of outcomes. At 0, every command waits.
+    /// How many more bytes may be inflated for the tombstones of outcomes. At 0, every command
+    /// waits.
     pub(crate) inflatable_bytes: usize,
     last_nonce: u64,
     /// By digest: the last nonce when a command learned that it has to send this script's text.

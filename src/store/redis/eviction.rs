@@ -1,5 +1,5 @@
-//! Periodically checks how full Redis is, and whether it evicts keys, has no append-only file, or is
-//! too old. On a cluster, it asks the server of each range of slots.
+//! Periodically checks how full Redis is, and whether it evicts keys, has no append-only file, or
+//! is too old. On a cluster, it asks the server of each range of slots.
 //!
 //! If a record is evicted, its request can run again. Every record has an expiry, so the
 //! `volatile-*` policies evict it as the `allkeys-*` ones do. `CONFIG` does not pass `redis_proxy`;
@@ -225,8 +225,8 @@ impl EvictionWatch {
         worst
     }
 
-    /// The memory of all servers, as if each were as full as the fullest. Keys spread evenly, so the
-    /// first full shard ends the growth of the whole cluster.
+    /// The memory of all servers, as if each were as full as the fullest. Keys spread evenly, so
+    /// the first full shard ends the growth of the whole cluster.
     #[must_use]
     pub fn memory(&self) -> Fill {
         let mut fullest = Fill::default();
@@ -313,7 +313,8 @@ pub fn read(words: &[Value<'_>]) -> Option<ServerInfo> {
         _ => return None,
     };
 
-    // `server` begins with `cluster_enabled`, the version and `aof_enabled`, as far as they are known.
+    // `server` begins with `cluster_enabled`, the version and `aof_enabled`, as far as they are
+    // known.
     let is_too_old = |version| std::str::from_utf8(version).is_ok_and(ignores_min_replicas);
     Some(ServerInfo {
         eviction,

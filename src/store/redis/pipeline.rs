@@ -130,8 +130,8 @@ impl Pipeline {
         }
     }
 
-    /// Ends the waiting commands that have timed out. Returns `false` if a reply has been overdue for
-    /// two ticks: close the stream and call `on_end`.
+    /// Ends the waiting commands that have timed out. Returns `false` if a reply has been overdue
+    /// for two ticks: close the stream and call `on_end`.
     #[must_use]
     pub fn on_tick(
         &mut self,

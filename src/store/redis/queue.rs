@@ -1,5 +1,5 @@
-//! Commands that wait to be sent. Groups, such as callers, take turns, and each group's commands keep their
-//! order.
+//! Commands that wait to be sent. Groups, such as callers, take turns, and each group's commands
+//! keep their order.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -36,8 +36,8 @@ pub struct FairQueue {
 }
 
 impl FairQueue {
-    /// Adds a command to its group, in the order of the commands' numbers. A command keeps its number through
-    /// all its steps, so a caller's oldest transfer ends first.
+    /// Adds a command to its group, in the order of the commands' numbers. A command keeps its
+    /// number through all its steps, so a caller's oldest transfer ends first.
     pub fn push(&mut self, group: u64, pending: PendingCommand) {
         let position = Position {
             group,
@@ -56,8 +56,8 @@ impl FairQueue {
         self.commands.remove(&position)
     }
 
-    /// Removes the commands for which `has_expired` holds. In a long queue, the next call goes on where
-    /// this one ends.
+    /// Removes the commands for which `has_expired` holds. In a long queue, the next call goes on
+    /// where this one ends.
     pub fn take_expired(
         &mut self,
         has_expired: impl Fn(&PendingCommand) -> bool,

@@ -1,8 +1,8 @@
 //! Decides which command is sent next on one path to Redis, and how much of a response it carries.
 //!
-//! A path is the stream or the gateway that carries the commands. The
-//! window limits the bytes under way. A range of hash slots stands for a shard: it is failing if
-//! its latest attempt has failed, and its commands are then suspect and wait in queues of their own.
+//! A path is the stream or the gateway that carries the commands. The window limits the bytes under
+//! way. A range of hash slots stands for a shard: it is failing if its latest attempt has failed,
+//! and its commands are then suspect and wait in queues of their own.
 
 use super::command::{PendingCommand, Settled};
 use super::context::Context;
@@ -16,16 +16,16 @@ use crate::clock::Timestamp;
 /// A response of this size is written at once, however many writes wait. A second command would
 /// cost about as much.
 const SMALL_RESPONSE_BYTES: usize = 1024;
-/// The most expired commands that wait for the next tick. Until then, no further command is taken from a
-/// queue.
+/// The most expired commands that wait for the next tick. Until then, no further command is taken
+/// from a queue.
 const MAX_EXPIRED: usize = 1024;
 /// The most commands that one call moves to the queues for failing ranges.
 const MAX_DEMOTED: usize = 1024;
 /// The most downloads that one call admits.
 const MAX_ADMITTED: usize = 16;
 
-/// A command that has its part of the window. It returns to the scheduler with its reply, or without
-/// one.
+/// A command that has its part of the window. It returns to the scheduler with its reply, or
+/// without one.
 #[derive(Debug)]
 pub struct Attempt {
     pub pending: PendingCommand,
@@ -75,8 +75,8 @@ impl Ranges {
     }
 }
 
-/// The times from which the timeouts of waiting commands count. A command times out only while Redis is
-/// silent.
+/// The times from which the timeouts of waiting commands count. A command times out only while
+/// Redis is silent.
 #[derive(Clone, Copy)]
 struct Silence {
     replied_at: Timestamp,
@@ -85,8 +85,8 @@ struct Silence {
 }
 
 impl Silence {
-    /// Returns the time from which this command's timeout counts. If it waits in a queue for failing
-    /// ranges and its range still fails, the replies for other ranges don't count.
+    /// Returns the time from which this command's timeout counts. If it waits in a queue for
+    /// failing ranges and its range still fails, the replies for other ranges don't count.
     fn timeout_start(self, pending: &PendingCommand, is_suspect: bool) -> Timestamp {
         let is_failing = is_suspect && self.failing_ranges.has(pending.slot());
         if is_failing {
@@ -98,8 +98,8 @@ impl Silence {
 }
 
 impl Scheduler {
-    /// Queues a command: with the downloads that wait for memory, with the commands for failing ranges, or
-    /// else by its class and caller.
+    /// Queues a command: with the downloads that wait for memory, with the commands for failing
+    /// ranges, or else by its class and caller.
     pub fn push(&mut self, mut pending: PendingCommand) {
         if pending.number == 0 {
             self.last_number += 1;
@@ -136,8 +136,8 @@ impl Scheduler {
 
     /// Takes the next command that the window has room for, and charges the window for it.
     ///
-    /// On the way, it sets expired commands aside for `expire`, and moves those whose range has begun
-    /// to fail to the queues for failing ranges.
+    /// On the way, it sets expired commands aside for `expire`, and moves those whose range has
+    /// begun to fail to the queues for failing ranges.
     pub fn pop(&mut self, context: &Context, now: Timestamp) -> Option<Attempt> {
         // The worker has inflated all that it may for now.
         if context.inflatable_bytes == 0 {
@@ -267,7 +267,8 @@ impl Scheduler {
         Ok(self.requeue_or_finish(settled))
     }
 
-    /// Handles an attempt without a reply, which may have run. Returns `None` if the command goes on.
+    /// Handles an attempt without a reply, which may have run. Returns `None` if the command goes
+    /// on.
     pub fn on_lost(
         &mut self,
         attempt: Attempt,

@@ -20,7 +20,8 @@ pub const ENVOY_HEADER: &str = "x-chaos-envoy";
 
 /// A client's deadline for one operation.
 const OPERATION: Duration = Duration::from_secs(12);
-/// The response timeout. It exceeds the slowest run and ends requests that a trapped VM leaves hanging.
+/// The response timeout. It exceeds the slowest run and ends requests that a trapped VM leaves
+/// hanging.
 const PATIENT: Duration = Duration::from_secs(6);
 /// The number of old keys that a client retries.
 const REMEMBERED: usize = 40;

@@ -1,8 +1,9 @@
-//! Chaos tests on real processes under load: Envoy crashes, Redis outages, delayed commands, truncated replies, listener updates,
-//! VM traps and client disconnects. An audit then checks what the upstream and clients saw.
+//! Chaos tests on real processes under load: Envoy crashes, Redis outages, delayed commands,
+//! truncated replies, listener updates, VM traps and client disconnects. An audit then checks what
+//! the upstream and clients saw.
 //!
-//! `make test-full` runs a short storm on each store, `make chaos MINUTES=30` a long one; `SEED=` repeats the choices of a run,
-//! as far as real processes allow.
+//! `make test-full` runs a short storm on each store, `make chaos MINUTES=30` a long one; `SEED=`
+//! repeats the choices of a run, as far as real processes allow.
 
 mod clients;
 mod report;

@@ -25,11 +25,13 @@ use crate::failures::crashes::traps as traps_of;
 const PUSH_PAUSE: Duration = Duration::from_secs(4);
 /// The lease is renewed after a third. The rest absorbs stalls of a busy machine.
 pub const LOCK_TTL: Duration = Duration::from_secs(3);
-/// How long retries wait for a response that a crash has cut off: eight timeouts and the grace. It exceeds the lease.
+/// How long retries wait for a response that a crash has cut off: eight timeouts and the grace. It
+/// exceeds the lease.
 const UPLOAD_WAIT: Duration = Duration::from_secs(7);
 /// Slack beyond the lease for client back-off, VM reloads and a busy machine.
 const WEDGE_SLACK: Duration = Duration::from_secs(4);
-/// A storm goes on until the upstream has run more often than this, because a busy machine spends most of a short one on restarts.
+/// A storm goes on until the upstream has run more often than this, because a busy machine spends
+/// most of a short one on restarts.
 pub const MIN_RUNS: usize = 150;
 /// The number of concurrent probes after the storm.
 const PROBES: usize = 32;
@@ -250,8 +252,8 @@ impl Storm {
             .sum()
     }
 
-    /// Returns one fault of each kind. The last Envoy is killed every round and the first only early on, so that one
-    /// process runs long under load.
+    /// Returns one fault of each kind. The last Envoy is killed every round and the first only
+    /// early on, so that one process runs long under load.
     fn acts(&mut self, round: usize, end: Instant) -> Vec<Act> {
         let last = self.envoys.len() - 1;
         let any = |rng: &mut Rng| rng.below(last + 1);

@@ -1,5 +1,5 @@
-//! Runs the programs of `examples/clients/` against a real Envoy and against an upstream that imitates every refusal, and
-//! checks the execution counts.
+//! Runs the programs of `examples/clients/` against a real Envoy and against an upstream that
+//! imitates every refusal, and checks the execution counts.
 //!
 //! The examples run unmodified. Go and Java run only if `GO_PATH` and
 //! `JAVAC_PATH` are set, as `make clients` does.
@@ -123,8 +123,8 @@ impl Language {
             .unwrap()
     }
 
-    /// Sends the intents concurrently. Each result is `{"answer": status, "content": …, "replayed": …}`,
-    /// `{"rejected": why}` or `{"unsettled": why}`.
+    /// Sends the intents concurrently. Each result is `{"answer": status, "content": …, "replayed":
+    /// …}`, `{"rejected": why}` or `{"unsettled": why}`.
     async fn send_all(&self, intents: &[Intent]) -> Vec<Value> {
         match self {
             Language::Program(name, program, arguments) => {
@@ -428,8 +428,8 @@ async fn resends_run_nothing(
     assert_eq!((runs(plain), runs(large)), (1, 1), "{name}");
 }
 
-/// The service answers 403 to an expired token, and would accept the next one. The client reports the
-/// replay, and leaves it to its caller to start a new intent.
+/// The service answers 403 to an expired token, and would accept the next one. The client reports
+/// the replay, and leaves it to its caller to start a new intent.
 async fn needs_a_new_key_after_a_replayed_403(
     language: &Language,
     envoy: &Envoy,
@@ -497,7 +497,8 @@ async fn times_out(
     let name = language.name();
     let path = format!("{prefix}/{name}");
     let barrier = hold(service, &path);
-    // The first try must reach the service before it times out, although all the programs start at once.
+    // The first try must reach the service before it times out, although all the programs start at
+    // once.
     let intent = Intent {
         timeout: Duration::from_secs(4),
         ..Intent::new(envoy.addr(), &path)
@@ -668,7 +669,8 @@ fn refusal_cases(service: &FakeService) -> Vec<Case> {
 
 /// What a client makes of responses that are no refusals.
 fn status_cases(service: &FakeService) -> Vec<Case> {
-    // A first try gets the status in its path, and a retry 201. No client may follow the `location`.
+    // A first try gets the status in its path, and a retry 201. No client may follow the
+    // `location`.
     for status in AGAIN.into_iter().chain(FINAL) {
         let first = Reply::status(status).header("location", "/200/");
         service.on(

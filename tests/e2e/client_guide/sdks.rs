@@ -134,7 +134,8 @@ fn provoked(fake_service: &FakeService) -> Vec<Case> {
     ]
 }
 
-/// The refusals that these SDKs can't provoke, or that need a store in trouble. The service sends the filter's own bytes, under no rule.
+/// The refusals that these SDKs can't provoke, or that need a store in trouble. The service sends
+/// the filter's own bytes, under no rule.
 fn relayed(fake_service: &FakeService) -> Vec<Case> {
     let config = config::load(default_plugin().to_string().as_bytes()).unwrap();
 

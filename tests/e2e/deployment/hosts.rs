@@ -27,7 +27,8 @@ struct Filter {
 }
 
 impl Filter {
-    /// `version` is the name of the replay header. Filters with different `vm_config`s have different VMs.
+    /// `version` is the name of the replay header. Filters with different `vm_config`s have
+    /// different VMs.
     fn write(&self, version: &str, vm_config: &Value) {
         let mut plugin = detached_plugin(json!({"replay_header": version, "lock_ttl": "40s"}));
         if self.store == Store::Redis {
@@ -159,8 +160,9 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
     .await;
 }
 
-/// A replaced root normally lives on until its executions have ended. In two cases Envoy destroys it
-/// at once: if an equal replaced root still lives, and if the VM ends. Both share one Envoy here.
+/// A replaced root normally lives on until its executions have ended. In two cases Envoy destroys
+/// it at once: if an equal replaced root still lives, and if the VM ends. Both share one Envoy
+/// here.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_failed() {
     all_at_once(Store::EACH.map(async |store| {

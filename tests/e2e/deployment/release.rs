@@ -1,4 +1,5 @@
-//! What `make dist` packs: the image layouts and the chart, taken apart by other tools; the bill of materials; the licences.
+//! What `make dist` packs: the image layouts and the chart, taken apart by other tools; the bill of
+//! materials; the licences.
 //!
 //! An image layout is OCI's folder format: `index.json` leads to a manifest, and that to a
 //! configuration and layers. Each link is a descriptor with the digest and size of a file in
@@ -105,7 +106,8 @@ async fn assert_protects_a_payment(module: PathBuf) {
     );
 }
 
-/// Asserts that the layout has one manifest with one layer and nothing else, and returns the manifest.
+/// Asserts that the layout has one manifest with one layer and nothing else, and returns the
+/// manifest.
 fn only_manifest(image: &Path) -> Value {
     let read = |name: &str| std::fs::read(image.join(name)).unwrap();
     assert_eq!(
@@ -232,8 +234,8 @@ fn make_images_packs_only_the_chart_and_both_images_for_one_architecture() {
     );
 }
 
-/// Runs this action of `dist.py` with a stand-in for each machine's command, and returns what it has written.
-/// `machines` has each one's name for Linux and for OCI.
+/// Runs this action of `dist.py` with a stand-in for each machine's command, and returns what it
+/// has written. `machines` has each one's name for Linux and for OCI.
 fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile::TempDir {
     let out = packed_with_commands(action, machines.iter().map(|(machine, _)| *machine));
     let scratch = tempfile::tempdir().unwrap();
@@ -295,7 +297,8 @@ fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile:
     out
 }
 
-/// Every worker of every Envoy compiles the module. The limit catches accidents, such as debug information.
+/// Every worker of every Envoy compiles the module. The limit catches accidents, such as debug
+/// information.
 #[test]
 fn the_module_is_small() {
     let bytes = std::fs::metadata(Wasm::Dist.path()).unwrap().len();

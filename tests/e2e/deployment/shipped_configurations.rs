@@ -59,8 +59,8 @@ async fn refuses(addr: SocketAddr, fake_service: &FakeService) -> Response {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_self_contained_configurations_run_a_key_once() {
     let fake_service = FakeService::start().await;
-    // Each file comes with how many of the three payments it executes detached. The last two execute
-    // `/streams/` inline.
+    // Each file comes with how many of the three payments it executes detached. The last two
+    // execute `/streams/` inline.
     for (file, expected_detached) in [("least-privilege", 3), ("detached", 2), ("detached-rds", 2)]
     {
         let envoy = Envoy::shipped(shipped(
@@ -364,8 +364,8 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     assert_eq!(fake_service.executions_of(&key), 1);
 }
 
-/// The ECDS file has no configuration for the filter. Envoy then refuses requests, instead of passing
-/// them unprotected.
+/// The ECDS file has no configuration for the filter. Envoy then refuses requests, instead of
+/// passing them unprotected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
     let fake_service = FakeService::start().await;
@@ -392,7 +392,8 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
     assert_eq!(fake_service.requests().len(), 0);
 }
 
-/// What `deploy/compose.yaml` starts, without containers: its Envoy, its demo service, and a Redis with its arguments.
+/// What `deploy/compose.yaml` starts, without containers: its Envoy, its demo service, and a Redis
+/// with its arguments.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_compose_stack_takes_one_payment_for_two_requests() {
     let compose = documents_of("deploy/compose.yaml").remove(0);
@@ -522,7 +523,8 @@ mod wasm_only {
         assert_runs_once(&envoy, &fake_service, "/pay").await;
     }
 
-    /// With a wrong digest, a missing file or an unreachable server, even uncovered requests are refused.
+    /// With a wrong digest, a missing file or an unreachable server, even uncovered requests are
+    /// refused.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_module_that_is_not_fetched_lets_nothing_pass() {
         let (artifacts, fake_service) = (FakeService::start().await, FakeService::start().await);

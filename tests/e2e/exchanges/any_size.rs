@@ -1,4 +1,5 @@
-//! Uploads under `max_request_body_bytes: "unlimited"`, which wait in Envoy's flow control while their claim is pending.
+//! Uploads under `max_request_body_bytes: "unlimited"`, which wait in Envoy's flow control while
+//! their claim is pending.
 //!
 //! The rule doesn't hash bodies, and lets duplicates wait. The listener `main` has Envoy's default
 //! buffers, and the others have the smallest.
@@ -74,7 +75,8 @@ impl Case {
         eventually(&format!("{self:?}: Envoy stops reading"), paused).await;
     }
 
-    /// An upload waits for an earlier attempt, runs when that has failed, and is replayed to a client that is still sending.
+    /// An upload waits for an earlier attempt, runs when that has failed, and is replayed to a
+    /// client that is still sending.
     async fn check(self, envoy: &Envoy, service: &FakeService) {
         let key = unique_key();
         let path = format!("/{key}");
@@ -127,7 +129,8 @@ impl Case {
     }
 }
 
-/// The deadline ends an unfinished upload, but not an earlier one that is complete and waits for the service.
+/// The deadline ends an unfinished upload, but not an earlier one that is complete and waits for
+/// the service.
 async fn check_deadline(envoy: &Envoy, service: &FakeService) {
     let (key, barrier, addr) = (unique_key(), Barrier::new(), envoy.addr_of("deadline"));
     let path = format!("/{key}");

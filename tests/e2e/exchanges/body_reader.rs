@@ -42,8 +42,8 @@ async fn send(addr: SocketAddr, proto: Protocol, request: &Request) -> Response 
         .unwrap_or_else(|error| panic!("{proto:?} {}: {error:?}", request.path))
 }
 
-/// The request goes to the address `first`, and reaches the service unchanged. At `again`, its retry
-/// is replayed, and a body whose last byte differs is a mismatch.
+/// The request goes to the address `first`, and reaches the service unchanged. At `again`, its
+/// retry is replayed, and a body whose last byte differs is a mismatch.
 async fn assert_protected(
     [first, again]: [SocketAddr; 2],
     service: &FakeService,
@@ -91,7 +91,8 @@ async fn assert_protected(
     );
 }
 
-/// The rule for `/hook` finds its key in the body behind the reader too, and the body reaches no log.
+/// The rule for `/hook` finds its key in the body behind the reader too, and the body reaches no
+/// log.
 async fn assert_key_in_the_body_is_found(read: &Envoy, ordinary: &Envoy, service: &FakeService) {
     let event = |body: &str| {
         Request::post("/hook")
@@ -148,7 +149,8 @@ fn name_of(case: &str, proto: Protocol) -> String {
     format!("{case}-{proto:?}")
 }
 
-/// Each listener whose order is right protects its requests. `listeners_in_every_order` builds them.
+/// Each listener whose order is right protects its requests. `listeners_in_every_order` builds
+/// them.
 async fn assert_right_orders_protect(envoy: &Envoy, service: &FakeService) {
     for proto in Protocol::BOTH {
         for (name, request) in [
@@ -237,7 +239,8 @@ async fn assert_wrong_orders_refuse(envoy: &Envoy, service: &FakeService) {
 mod wasm_only {
     use super::*;
 
-    /// Each body runs on one Envoy and is replayed on the other: plain, chunked, and with a trailer.
+    /// Each body runs on one Envoy and is replayed on the other: plain, chunked, and with a
+    /// trailer.
     async fn assert_bodies_cross_over(
         read: &Envoy,
         ordinary: &Envoy,
@@ -312,7 +315,8 @@ mod wasm_only {
             linked(builder, redis.addr(), Pace::PATIENT).start()
         };
 
-        // `read` has a reader in a VM of its own, and `ordinary` has `allow_on_headers_stop_iteration`.
+        // `read` has a reader in a VM of its own, and `ordinary` has
+        // `allow_on_headers_stop_iteration`.
         let (read, ordinary) = tokio::join!(start(BodyWay::ReaderApart), start(BodyWay::Envoy));
 
         let mut rng = Rng::new(33);

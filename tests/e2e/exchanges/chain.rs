@@ -1,4 +1,5 @@
-//! Requests that meet the filter more than once: internal redirects, a second filter, a second Envoy.
+//! Requests that meet the filter more than once: internal redirects, a second filter, a second
+//! Envoy.
 //!
 //! The default rule covers every POST, with `x-account-id` as the caller. In an internal redirect,
 //! Envoy follows the service's redirect itself, and the request makes a second pass through the
@@ -116,7 +117,8 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             .into_iter()
             .flat_map(|proto| [(proto, "amount=1"), (proto, "")])
         {
-            // Envoy below 1.38.3 crashes by itself when it follows a 303 for a request without a body.
+            // Envoy below 1.38.3 crashes by itself when it follows a 303 for a request without a
+            // body.
             if status == 303 && body.is_empty() && envoy::binary_version() < [1, 38, 3] {
                 continue;
             }
@@ -234,7 +236,8 @@ async fn an_inner_filters_refusal_or_replay_is_not_the_outer_filters_answer() {
     let (envoy, service) = builder.with_service().await;
     service.respond("/fails", Reply::status(500));
 
-    // The inner filter answers each of bob's requests, so the outer one releases its claim for each.
+    // The inner filter answers each of bob's requests, so the outer one releases its claim for
+    // each.
     let mut requests_of_bob = 0;
     for proto in Protocol::BOTH {
         assert_inner_refusal_and_replay_are_not_stored(
@@ -267,7 +270,8 @@ async fn assert_outer_hop_replays(
     round: u64,
     what: &str,
 ) {
-    // The metrics add up over the rounds. The outer hop replays twice in each, and the inner hop once.
+    // The metrics add up over the rounds. The outer hop replays twice in each, and the inner hop
+    // once.
     let outer_replays_before = 2 * (round - 1);
     let inner_replays_before = round - 1;
 
@@ -298,7 +302,8 @@ async fn assert_inner_claim_is_respected(
     round: u64,
     what: &str,
 ) {
-    // The metrics add up over the rounds. The outer hop replays twice in each, and the inner hop once.
+    // The metrics add up over the rounds. The outer hop replays twice in each, and the inner hop
+    // once.
     let outer_replays_before = 2 * (round - 1);
     let inner_replays_before = round - 1;
 

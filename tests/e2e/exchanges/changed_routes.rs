@@ -110,9 +110,9 @@ async fn a_request_is_protected_on_the_route_that_an_earlier_filter_gives_it() {
     }
 }
 
-/// `header_mutation` removes `x-route`, but Envoy keeps the lenient route. Envoy chooses anew when a
-/// Wasm module changes a header. So the removal of a forged header could send a request that has no
-/// claim along the strict route.
+/// `header_mutation` removes `x-route`, but Envoy keeps the lenient route. Envoy chooses anew when
+/// a Wasm module changes a header. So the removal of a forged header could send a request that has
+/// no claim along the strict route.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forged_header_takes_no_request_without_a_claim_to_another_route() {
     let removal = mutation(

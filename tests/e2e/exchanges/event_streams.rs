@@ -6,8 +6,8 @@ use testkit::*;
 
 const LAST: &str = "event: completed\ndata: {}\n\n";
 
-/// Starts a filter on Redis, so that it must hold the last event until Redis has written the record.
-/// The rule releases a key whose outcome is unknown.
+/// Starts a filter on Redis, so that it must hold the last event until Redis has written the
+/// record. The rule releases a key whose outcome is unknown.
 async fn start() -> (Envoy, FakeService, Redis) {
     let rule =
         json!({"event_streams": {"last_event": "event: completed"}, "on_unknown": "release"});

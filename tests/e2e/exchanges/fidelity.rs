@@ -1,4 +1,5 @@
-//! A replay has the first response's status, headers and body, and the first response is the upstream's, unaltered.
+//! A replay has the first response's status, headers and body, and the first response is the
+//! upstream's, unaltered.
 //!
 //! The default rule covers every POST. A path that begins with `/1/` reaches the service over
 //! HTTP/1.1, and one with `/2/` over HTTP/2.
@@ -25,8 +26,8 @@ const NOT_COMPARED: [&str; 9] = [
 
 type Lines = Vec<(String, Vec<u8>)>;
 
-/// Returns the headers that a replay must preserve. They are sorted on HTTP/2, whose client does not keep their
-/// order.
+/// Returns the headers that a replay must preserve. They are sorted on HTTP/2, whose client does
+/// not keep their order.
 fn kept_lines(response: &Response, proto: Protocol) -> Lines {
     let mut lines: Lines = response
         .headers
@@ -565,8 +566,8 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
     envoy.assert_sound().await;
 }
 
-/// A compressor nearer the client compresses the replay for the client that asks, from one and the same
-/// record.
+/// A compressor nearer the client compresses the replay for the client that asks, from one and the
+/// same record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
     let compressor = json!({
@@ -621,9 +622,9 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
     envoy.assert_sound().await;
 }
 
-/// The response's `content-length` is wrong. Depending on how Envoy reacts, the retry gets 409 because
-/// the response was not kept, or 424 because it broke off. It never gets a replay.
-/// See envoyproxy/envoy#35884 and envoyproxy/envoy#36227.
+/// The response's `content-length` is wrong. Depending on how Envoy reacts, the retry gets 409
+/// because the response was not kept, or 424 because it broke off. It never gets a replay. See
+/// envoyproxy/envoy#35884 and envoyproxy/envoy#36227.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_content_length_over_http2_is_not_kept() {
     let service = FakeService::start().await;
@@ -695,8 +696,8 @@ async fn a_replays_names_have_the_case_that_the_connection_manager_sets() {
 mod wasm_only {
     use super::*;
 
-    /// Envoy adds route and virtual host headers to replays too. Stored headers are not duplicated, and the others get
-    /// fresh values.
+    /// Envoy adds route and virtual host headers to replays too. Stored headers are not duplicated,
+    /// and the others get fresh values.
     #[tokio::test(flavor = "multi_thread")]
     async fn lines_that_the_route_adds_are_not_doubled_on_a_replay() {
         let add = |name: &str, value: &str, action: &str| json!({"header": {"key": name, "value": value}, "append_action": action});

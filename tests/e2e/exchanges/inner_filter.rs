@@ -129,7 +129,8 @@ async fn a_service_that_passes_on_a_timeout_debits_once() {
     slow_charges.open();
 }
 
-/// The gateway's routes: `/path` and `/both` are rewritten to `/v2`, and `/host` and `/both` get another host.
+/// The gateway's routes: `/path` and `/both` are rewritten to `/v2`, and `/host` and `/both` get
+/// another host.
 fn rewriting_routes() -> Vec<Value> {
     let route = |prefix: &str, mut action: Value| {
         action["cluster"] = json!("origin");
@@ -155,7 +156,8 @@ async fn a_service_behind_a_rewriting_route_that_forwards_all_headers_debits_onc
     let rewrite = json!({"cluster": "origin", "prefix_rewrite": "/v2/"});
     let routes = vec![json!({"match": {"prefix": "/"}, "route": rewrite})];
 
-    // An inline execution can't see the rewritten path, so it needs another body to tell them apart.
+    // An inline execution can't see the rewritten path, so it needs another body to tell them
+    // apart.
     for (execution, forwarded) in [
         ("inline", Forwarded::AllHeaders),
         ("detached", Forwarded::AllHeadersAndBody),

@@ -87,7 +87,8 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
             "{what}: {replay:?}"
         );
 
-        // The rewrite gives every request the same body and caller. The filter still tells them apart.
+        // The rewrite gives every request the same body and caller. The filter still tells them
+        // apart.
         let mismatch = ask(&envoy, proto, &request("alice").body("amount=2")).await;
         assert_eq!(
             (mismatch.kind(), runs()),
@@ -102,7 +103,8 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
     envoy.assert_sound().await;
 }
 
-/// Tokens of one issuer, signed HS256 with `0123456789abcdef0123456789abcdef`: two of alice's, one of bob's.
+/// Tokens of one issuer, signed HS256 with `0123456789abcdef0123456789abcdef`: two of alice's, one
+/// of bob's.
 const ALICE: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjEifQ.GNNND2t8bsN6-dLlO5ojtUhcpzIK3XTFG1QmK1HQq1w";
 const ALICE_ANEW: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjIifQ.T0grU0_ImMQGXI_9aqhueaUxhpDdD6QXvuipWDTN_N4";
 const BOB: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJib2IiLCJqdGkiOiIzIn0.8d9WCu78mDVg3HBS6ajWd7EEMeUyllHDcqkAQ7Jvisk";
@@ -201,8 +203,8 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
     envoy.assert_sound().await;
 }
 
-/// Tokens of the same issuer, whose `account` is an object, a list, 1152921504606846977, 42 and `alice123`.
-/// Each comes with whether the filter accepts that as a caller.
+/// Tokens of the same issuer, whose `account` is an object, a list, 1152921504606846977, 42 and
+/// `alice123`. Each comes with whether the filter accepts that as a caller.
 const ACCOUNTS: [(&str, bool); 5] = [
     (
         "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJhY2NvdW50Ijp7ImlkIjoiYWxpY2UiLCJvcmciOiJhIiwieiI6eyJiIjoxfX19.9d7hTuQ15vMoxQE5DPYYRVBvCSN-yPU_VM3a67OZb4c",
@@ -226,8 +228,8 @@ const ACCOUNTS: [(&str, bool); 5] = [
     ),
 ];
 
-/// The scope is a JWT claim. Envoy writes an object's members in arbitrary order, so each
-/// retry would look like a new caller. It also rounds large numbers, so two callers would look like one.
+/// The scope is a JWT claim. Envoy writes an object's members in arbitrary order, so each retry
+/// would look like a new caller. It also rounds large numbers, so two callers would look like one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     let plugin =
@@ -265,7 +267,8 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     assert!(envoy.log_contains("rule payments, jwt claim account: not a string"));
 }
 
-/// Authentication and authorization run before the filter, so a caller who has lost access gets no replay.
+/// Authentication and authorization run before the filter, so a caller who has lost access gets no
+/// replay.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_does_not_outlive_a_revoked_grant() {
     let (mut envoy, service) = authenticating(by_subject()).with_service().await;
@@ -398,9 +401,8 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
     }
 }
 
-/// A body that a filter nearer the upstream unpacks or rewrites is kept as it was delivered, with its own
-/// length.
-/// See meziantou/Meziantou.Framework#2155 and envoyproxy/envoy#31420.
+/// A body that a filter nearer the upstream unpacks or rewrites is kept as it was delivered, with
+/// its own length. See meziantou/Meziantou.Framework#2155 and envoyproxy/envoy#31420.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     let decompressor = json!({
@@ -469,8 +471,8 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     envoy.assert_sound().await;
 }
 
-/// The route retries a 503 twice, under one claim. The filter doesn't see the first two outcomes, so
-/// it marks the record as failed.
+/// The route retries a 503 twice, under one claim. The filter doesn't see the first two outcomes,
+/// so it marks the record as failed.
 async fn assert_retrying_route_runs_three_times(
     envoy: &Envoy,
     service: &FakeService,
@@ -506,9 +508,9 @@ async fn assert_safe_route_runs_once_for_each_request(
     }
 }
 
-/// Without the retry guard, nothing stops Envoy's router from sending a claimed request again. A route
-/// is safe if it retries only requests that were not sent. The checks share one Envoy.
-/// See istio/istio#13851 and envoyproxy/envoy#68.
+/// Without the retry guard, nothing stops Envoy's router from sending a claimed request again. A
+/// route is safe if it retries only requests that were not sent. The checks share one Envoy. See
+/// istio/istio#13851 and envoyproxy/envoy#68.
 #[tokio::test(flavor = "multi_thread")]
 async fn route_retries_on_a_response_run_a_request_again_but_safe_retries_do_not() {
     let retries = |on: &str| {

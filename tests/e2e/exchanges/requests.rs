@@ -1,4 +1,5 @@
-//! The request side: what only a real Envoy shows of upgrades, route metadata, and bodies that are held or streamed.
+//! The request side: what only a real Envoy shows of upgrades, route metadata, and bodies that are
+//! held or streamed.
 //!
 //! The default rule covers every POST and PATCH, with `x-account-id` as the caller.
 
@@ -171,7 +172,8 @@ async fn assert_effect(
     assert_eq!(service.executions_of(&key), runs, "{what}");
 }
 
-/// Route metadata selects a rule or none. Invalid metadata is refused, without falling back to the matchers.
+/// Route metadata selects a rule or none. Invalid metadata is refused, without falling back to the
+/// matchers.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_routes_metadata_overrides_the_rules_matchers() {
     let cases = [
@@ -211,7 +213,8 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
     }
 }
 
-/// If Envoy's buffer limit is below the rule's limit for a body, Envoy's own 413 comes first and no key is claimed.
+/// If Envoy's buffer limit is below the rule's limit for a body, Envoy's own 413 comes first and no
+/// key is claimed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_over_envoys_buffer_limit_claims_no_key() {
     let options = Envoy::builder()
@@ -271,8 +274,8 @@ async fn a_body_over_envoys_buffer_limit_claims_no_key() {
 async fn every_encoding_of_no_body_is_one_request() {
     let (envoy, service) = Envoy::builder().with_service().await;
     let framings = [Framing::Length, Framing::NoLength, Framing::Chunks(vec![1])];
-    // An empty body has a length of 0, no length, or chunked encoding without a chunk. Each of these
-    // ways, on each protocol, is sent first once, and then all ways are sent as its retries.
+    // An empty body has a length of 0, no length, or chunked encoding without a chunk. Each of
+    // these ways, on each protocol, is sent first once, and then all ways are sent as its retries.
     let ways = Protocol::BOTH
         .into_iter()
         .flat_map(|proto| framings.clone().map(|framing| (proto, framing)));

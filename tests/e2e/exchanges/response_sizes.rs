@@ -1,8 +1,8 @@
 //! The first answer of an execution reaches its client whole, whatever Envoy's buffers hold.
 //!
 //! With `commit: before_response_end`, the filter holds a response's end until its record is
-//! written. Envoy has a listener for each combination of buffer limit, store and `commit`. A response
-//! of each length goes through each listener.
+//! written. Envoy has a listener for each combination of buffer limit, store and `commit`. A
+//! response of each length goes through each listener.
 
 use std::net::SocketAddr;
 

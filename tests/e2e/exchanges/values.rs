@@ -81,8 +81,8 @@ async fn the_fingerprint_spec_changes_under_load_and_only_different_requests_get
         linked(builder, redis.addr(), Pace::PATIENT).start().await
     };
 
-    // `old` knows only bytes. `changing` hashes bytes, and also understands records of values. `new`
-    // hashes values, and also understands records of bytes.
+    // `old` knows only bytes. `changing` hashes bytes, and also understands records of values.
+    // `new` hashes values, and also understands records of bytes.
     let (old, changing, new) = tokio::join!(
         start(json!({})),
         start(json!({"previous": [{"body": body()}]})),
@@ -102,7 +102,8 @@ async fn the_fingerprint_spec_changes_under_load_and_only_different_requests_get
         ],
     ];
     for pairs in &stages {
-        // The clients run at once, half of them on each protocol. Each alternates between the pairs.
+        // The clients run at once, half of them on each protocol. Each alternates between the
+        // pairs.
         let clients = (0..CLIENTS).map(async |client| {
             let proto = Protocol::BOTH[client % 2];
             for number in 0..PAYMENTS_OF_A_CLIENT {

@@ -1,4 +1,5 @@
-//! As many running executions as a worker has room for, each with its own connection to the execution listener.
+//! As many running executions as a worker has room for, each with its own connection to the
+//! execution listener.
 //!
 //! Envoy runs the shipped file of the Wasm module or of the native one. Both have one detached rule
 //! for these payments, and an internal listener or a Unix socket as the execution listener.

@@ -195,7 +195,8 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         Behaviour::func(|_, _| async {
             Reply::echo(201)
                 .header("x-made", "1")
-                // The service sends two of the execution listener's own headers. They must have no effect.
+                // The service sends two of the execution listener's own headers. They must have no
+                // effect.
                 .header("x-idempotency-execution-redirected", "/forged")
                 .header("x-idempotency-execution-details", "idempotency_in_flight")
         }),
@@ -214,7 +215,8 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
     }
 }
 
-/// The client leaves in the middle of its body. Nothing is claimed, so its retry is the first execution.
+/// The client leaves in the middle of its body. Nothing is claimed, so its retry is the first
+/// execution.
 async fn leave_before_the_execution(
     envoy: &Envoy,
     service: &FakeService,
@@ -260,7 +262,8 @@ async fn leave_within_the_body(envoy: &Envoy, proto: Protocol, request: &Request
     }
 }
 
-/// The client leaves while the service works. Its retry gets 409 until that ends, and then a replay.
+/// The client leaves while the service works. Its retry gets 409 until that ends, and then a
+/// replay.
 async fn leave_while_it_runs(
     envoy: &Envoy,
     service: &FakeService,
@@ -385,7 +388,8 @@ async fn retry_all(envoy: &Envoy, keys: &[String]) -> usize {
     replays
 }
 
-/// When 2,000 clients disconnect at once, the executions that fit run once, and no claim or memory leaks.
+/// When 2,000 clients disconnect at once, the executions that fit run once, and no claim or memory
+/// leaks.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing() {
     const CLIENTS: usize = 2000;
@@ -425,8 +429,8 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     })
     .await;
     let running = barrier.arrived();
-    // One caller may use three quarters of a worker's room, which is 300 executions. Each of the four
-    // workers has a room of its own.
+    // One caller may use three quarters of a worker's room, which is 300 executions. Each of the
+    // four workers has a room of its own.
     assert!(running >= 300, "{running} run");
     assert!(
         envoy.metric("detached_bytes").await <= 4 * room,
@@ -468,8 +472,8 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     assert!(grown < 250, "{grown} MiB more than before");
 }
 
-/// A listener update lets running executions end. The native module loses those that outlast the drain time: their outcome is
-/// unknown.
+/// A listener update lets running executions end. The native module loses those that outlast the
+/// drain time: their outcome is unknown.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
     let service = FakeService::start().await;
@@ -522,8 +526,8 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
     }
 }
 
-/// An Envoy with drained inbound listeners finishes its executions, and another Envoy replays them. A full drain
-/// would also close the Redis link's listeners.
+/// An Envoy with drained inbound listeners finishes its executions, and another Envoy replays them.
+/// A full drain would also close the Redis link's listeners.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_envoy_finishes_running_executions() {
     let service = FakeService::start().await;
@@ -640,7 +644,8 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_answer_is_delivered_and_not_kept() {
     let service = FakeService::start().await;
-    // 5 MiB is more than a record keeps. The pattern's length is a prime, so that a moved part shows.
+    // 5 MiB is more than a record keeps. The pattern's length is a prime, so that a moved part
+    // shows.
     let body: Vec<u8> = (0..5 * 1024 * 1024_u32)
         .map(|index| (index % 251) as u8)
         .collect();

@@ -1,4 +1,5 @@
-//! Inline and detached execution look the same to the upstream and the client, except as listed here.
+//! Inline and detached execution look the same to the upstream and the client, except as listed
+//! here.
 //!
 //! Each case is sent to two listeners with the same routes: `inline`, and `main` with the detached
 //! rule. That rule runs in both kinds: through the execution listener, and directly, without the
@@ -31,8 +32,8 @@ const RESPONSE_DIFFERENCES: [(&str, &str); 6] = [
     ("x-idempotency-refused-key", "each way is tried with a key of its own"),
 ];
 
-/// Direct execution is not compared on these paths. It lacks the route's timeout and retries, and the
-/// filter answers a refused connection itself.
+/// Direct execution is not compared on these paths. It lacks the route's timeout and retries, and
+/// the filter answers a refused connection itself.
 const NOT_DIRECT: [&str; 3] = ["/hang", "/retried", "/refused"];
 /// The headers that the route adds, and a direct execution skips.
 const OF_THE_ROUTE: [&str; 2] = ["x-route", "x-from-route"];

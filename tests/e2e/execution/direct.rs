@@ -1,4 +1,5 @@
-//! What only direct execution has: Envoy's choice of the cluster, and what the service learns about the caller.
+//! What only direct execution has: Envoy's choice of the cluster, and what the service learns about
+//! the caller.
 //!
 //! With `execution: detached_direct`, the filter calls the route's cluster itself, without an
 //! execution listener.
@@ -63,7 +64,8 @@ async fn start_envoy(service: &FakeService, other: &FakeService, refused: &Port)
         ),
         route("/refused", json!({"cluster": "refused"})),
         route("/original", json!({"cluster": "original"})),
-        // All other paths lead to `service`, except those that start with `/n`, which have no route.
+        // All other paths lead to `service`, except those that start with `/n`, which have no
+        // route.
         json!({"match": {"safe_regex": {"regex": "/[^n].*"}}, "route": {"cluster": "origin"}}),
     ];
     // Lua removes `x-tier`, and this filter then makes Envoy choose the route anew.

@@ -59,8 +59,8 @@ async fn all_alive(envoy: &Envoy) {
     .await;
 }
 
-/// Retries on new connections until the filter or the upstream responds. Envoy returns its own 503 while a VM
-/// reloads.
+/// Retries on new connections until the filter or the upstream responds. Envoy returns its own 503
+/// while a VM reloads.
 async fn ask(envoy: &Envoy, proto: Protocol, request: &Request) -> Response {
     poll_until(PATIENCE, "an answer from a living VM", async || {
         let answer = send_once(envoy.addr(), proto, request).await.unwrap();
@@ -77,8 +77,8 @@ enum Crash {
     AtTheResponse,
 }
 
-/// Retries get 409 during the lease. Six refusals are enough, and two are required. The retries stop
-/// after three quarters of the lease, so that none arrives after its end.
+/// Retries get 409 during the lease. Six refusals are enough, and two are required. The retries
+/// stop after three quarters of the lease, so that none arrives after its end.
 async fn assert_refused_within_the_lease(
     envoy: &Envoy,
     proto: Protocol,
@@ -209,8 +209,8 @@ async fn connections_by_worker(envoy: &Envoy) -> BTreeMap<String, u64> {
         .collect()
 }
 
-/// The response to each request, or `None` if it hangs or breaks. It waits until as many requests as
-/// `survivors` have got 200, and then `SILENCE` for the others.
+/// The response to each request, or `None` if it hangs or breaks. It waits until as many requests
+/// as `survivors` have got 200, and then `SILENCE` for the others.
 async fn answers_of(held: Vec<Pending>, survivors: usize) -> Vec<Option<Response>> {
     let answered = &AtomicUsize::new(0);
     let give_up = async || {
@@ -241,7 +241,8 @@ mod wasm_only {
     const HELD: usize = 12;
 
     /// Traps the VM of one worker, and returns that worker's key in `before`, which has the open
-    /// connections of each worker. It also returns the connection of the fault, so that it stays open.
+    /// connections of each worker. It also returns the connection of the fault, so that it stays
+    /// open.
     async fn trap_a_worker(
         envoy: &Envoy,
         proto: Protocol,
@@ -375,10 +376,10 @@ mod wasm_only {
         assert!(envoy.workers_that_served().await >= 2);
     }
 
-    /// The body reader runs in a separate VM here.
-    /// It reports each body to a queue that the filter owns. After a trap, Envoy delivers such a
-    /// report to the new VM, under the ID that the queue's owner had in the old VM. In the new VM, a
-    /// running payment has that ID, and must not be affected.
+    /// The body reader runs in a separate VM here. It reports each body to a queue that the filter
+    /// owns. After a trap, Envoy delivers such a report to the new VM, under the ID that the
+    /// queue's owner had in the old VM. In the new VM, a running payment has that ID, and must not
+    /// be affected.
     #[tokio::test(flavor = "multi_thread")]
     async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
         let filter = |name: &str| {
@@ -386,8 +387,8 @@ mod wasm_only {
             FilterSpec {
                 vm_id: Some("filters".to_owned()),
                 wasm: Wasm::TestHooks,
-                // With this short back-off, the first request after the trap reloads both filters. Its
-                // stream then gets the ID to which the old report is addressed.
+                // With this short back-off, the first request after the trap reloads both filters.
+                // Its stream then gets the ID to which the old report is addressed.
                 patch: json!({"reload_config": {"backoff": {"base_interval": "0.002s"}}}),
                 ..FilterSpec::new(name, plugin)
             }

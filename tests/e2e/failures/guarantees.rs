@@ -1,13 +1,14 @@
-//! The truth table of `docs/reference/guarantees.md`: for each situation of the store and each event, what the retry gets and
-//! how often the upstream ran. Cases that other files test are left out.
+//! The truth table of `docs/reference/guarantees.md`: for each situation of the store and each
+//! event, what the retry gets and how often the upstream ran. Cases that other files test are left
+//! out.
 
 use serde_json::{Value, json};
 
 use testkit::*;
 
-/// Configures short leases and long records under `/takeover` and `/retain`, and a one-minute lease elsewhere.
-/// Each of the two rules has its name as its `on_abandoned`. The third rule is the default one, for
-/// every other POST.
+/// Configures short leases and long records under `/takeover` and `/retain`, and a one-minute lease
+/// elsewhere. Each of the two rules has its name as its `on_abandoned`. The third rule is the
+/// default one, for every other POST.
 pub fn leases(lock_ttl: &str) -> Value {
     let rule = |name: &str| rule_for(name, json!({"lock_ttl": lock_ttl, "on_abandoned": name}));
     let mut plugin = default_plugin();
@@ -68,8 +69,9 @@ async fn run_each(
     running
 }
 
-/// The request ran `runs` times, and its owner is silent. After the lease a retry takes over or is refused, as its rule says.
-/// Returns that answer, and how often the retry was refused as in flight before it.
+/// The request ran `runs` times, and its owner is silent. After the lease a retry takes over or is
+/// refused, as its rule says. Returns that answer, and how often the retry was refused as in flight
+/// before it.
 async fn assert_abandoned(
     envoy: &Envoy,
     service: &FakeService,
@@ -521,8 +523,8 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
     }
 }
 
-/// A listener update cuts off four requests. Their results must reach Redis although no
-/// request follows. With `is_renamed`, the new configuration reaches the same Redis under another name.
+/// A listener update cuts off four requests. Their results must reach Redis although no request
+/// follows. With `is_renamed`, the new configuration reaches the same Redis under another name.
 async fn push_without_requests(is_renamed: bool) {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
     let mut plugin = on_redis(leases("1600ms"), Pace::BRISK);
@@ -582,7 +584,8 @@ async fn push_without_requests(is_renamed: bool) {
 mod also_native {
     use super::*;
 
-    /// An execution outlives an update of its listener and keeps its lease; what had failed stays failed.
+    /// An execution outlives an update of its listener and keeps its lease; what had failed stays
+    /// failed.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_listener_update_keeps_failures_and_renews_leases() {
         all_at_once(Store::EACH.map(|store| async move {
@@ -644,8 +647,8 @@ mod also_native {
         .await;
     }
 
-    /// The old configuration is destroyed with an unwritten result, and its successor gets no request until long after the lease
-    /// expires.
+    /// The old configuration is destroyed with an unwritten result, and its successor gets no
+    /// request until long after the lease expires.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_listener_update_loses_no_result_even_if_no_request_follows() {
         tokio::join!(push_without_requests(false), push_without_requests(true));
@@ -796,7 +799,8 @@ mod both_builds {
         a_silent_owner(Silence::CutOff).await;
     }
 
-    /// A retry gets the answer that its record calls for, whichever Envoy and whichever store is asked.
+    /// A retry gets the answer that its record calls for, whichever Envoy and whichever store is
+    /// asked.
     #[tokio::test(flavor = "multi_thread")]
     async fn each_store_gives_each_record_its_answer_on_every_envoy() {
         let routes = vec![

@@ -1,4 +1,5 @@
-//! Requests that are lost on their way to the service: in a second Envoy, or in the connection pool of this one.
+//! Requests that are lost on their way to the service: in a second Envoy, or in the connection pool
+//! of this one.
 //!
 //! The second Envoy is a sidecar without the filter, in front of the service. Its error says
 //! whether the request may have run, and the filter must read that error in any format.
@@ -7,8 +8,8 @@ use serde_json::{Value, json};
 
 use testkit::*;
 
-/// An Envoy without the filter. The first part of a request's path chooses the format of its local replies.
-/// A path that ends in `/closed` leads to a port where nothing listens.
+/// An Envoy without the filter. The first part of a request's path chooses the format of its local
+/// replies. A path that ends in `/closed` leads to a port where nothing listens.
 async fn sidecar(service: &RawService, nowhere: &Port) -> Envoy {
     // The message comes only after several kilobytes of style sheet.
     let page = format!(
@@ -172,8 +173,8 @@ async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
     );
 }
 
-/// A second Envoy whose authorization server is down during a payment, and back for its retry. Returns
-/// the retry's status, and how often the service ran.
+/// A second Envoy whose authorization server is down during a payment, and back for its retry.
+/// Returns the retry's status, and how often the service ran.
 async fn retry_after_outage_of_authorization(settings: &Value) -> (u16, usize) {
     let (service, authorizer) = (FakeService::start().await, FakeService::start().await);
     let replies = vec![Reply::status(500), Reply::status(200)];

@@ -26,7 +26,8 @@ fn details_of(line: &str) -> &str {
 /// One way to end an execution without a usable response of the upstream.
 #[derive(Clone, Copy, Debug)]
 struct Fault {
-    /// The value of `x-fault`, which picks the route, the cluster and what filters and upstreams do.
+    /// The value of `x-fault`, which picks the route, the cluster and what filters and upstreams
+    /// do.
     name: &'static str,
     /// The status the client sees; `None`: the response is cut off or never comes.
     status: Option<u16>,

@@ -14,7 +14,8 @@ enum Outcome {
     Once,
     /// No execution: the filter or Envoy refuses.
     Never,
-    /// The rule does not list its method: the service gets it as it is, and the filter claims nothing.
+    /// The rule does not list its method: the service gets it as it is, and the filter claims
+    /// nothing.
     Uncovered,
 }
 use Outcome::{Never, Once, Uncovered};
@@ -195,8 +196,8 @@ async fn a_negated_class_or_an_anchor_lets_no_spelling_run_twice() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_way_of_writing_a_request_runs_it_twice() {
-    // By default, Envoy removes a client's retry headers and refuses upgrades. These settings let both
-    // reach the filter.
+    // By default, Envoy removes a client's retry headers and refuses upgrades. These settings let
+    // both reach the filter.
     let permissive = json!({
         "use_remote_address": true,
         "internal_address_config": {"cidr_ranges": [{"address_prefix": "127.0.0.1", "prefix_len": 32}]},

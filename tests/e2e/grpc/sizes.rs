@@ -227,7 +227,8 @@ impl Case {
         }
     }
 
-    /// Sends retries with their resets in one write, so that each is cancelled while its head is paused.
+    /// Sends retries with their resets in one write, so that each is cancelled while its head is
+    /// paused.
     async fn cancel_at_once(&self, envoy: &Envoy, count: u32) {
         const CANCEL: [u8; 4] = 8_u32.to_be_bytes();
         let Request {
@@ -271,7 +272,8 @@ impl Case {
             .await;
     }
 
-    /// Sends retries while Envoy is stopped, so that it finds them together. Every third one leaves after its head.
+    /// Sends retries while Envoy is stopped, so that it finds them together. Every third one leaves
+    /// after its head.
     async fn burst(&self, envoy: &Envoy, count: usize) {
         let connection = H2::connect(envoy.addr()).await.unwrap();
         self.assert_replay(

@@ -1,4 +1,5 @@
-//! What operators look at: the dashboard, the alert rules and the access log, on a real Envoy and a real Prometheus.
+//! What operators look at: the dashboard, the alert rules and the access log, on a real Envoy and a
+//! real Prometheus.
 //!
 //! Prometheus is preloaded with scrapes of Envoy's `/stats/prometheus`, under made-up times and
 //! instance names. The rule `payments` covers each POST.
@@ -129,8 +130,8 @@ const START: u64 = 1_700_000_000;
 /// In the middle of the load, while requests are held.
 const HELD: u64 = START + 150;
 const END: u64 = START + 300;
-/// Covers all scrapes, even if a range excludes its start. Counters begin at 0, so nothing is extrapolated and a rate
-/// times this window equals the count.
+/// Covers all scrapes, even if a range excludes its start. Counters begin at 0, so nothing is
+/// extrapolated and a rate times this window equals the count.
 const WINDOW: u64 = END - START + 1;
 
 #[test]
@@ -165,7 +166,8 @@ fn each_alert_has_a_test_that_fires_and_one_that_stays_quiet() {
 
 /// `HOST=native` skips these tests. With the native module:
 ///
-/// - `%RESPONSE_CODE_DETAILS%` of a replay and of a detached response is empty; the filter state has the outcome.
+/// - `%RESPONSE_CODE_DETAILS%` of a replay and of a detached response is empty; the filter state
+///   has the outcome.
 /// - A bug costs one request, not one worker's VM; it is counted as `panics`.
 /// - `allow_on_headers_stop_iteration`, remote code and capabilities are not needed.
 mod wasm_only {
@@ -397,7 +399,8 @@ mod wasm_only {
 
         // With an 8 s store timeout, takeovers start 5.5 s after Redis first replies.
         tokio::time::sleep_until((first_replies + Duration::from_secs(6)).into()).await;
-        // The lease has expired, so the second request takes over and the first completion is stale.
+        // The lease has expired, so the second request takes over and the first completion is
+        // stale.
         running.push(start(&lost));
         running.extend(held.iter().map(|key| start(key)));
         barrier.wait_arrived(4, PATIENCE).await;
@@ -556,7 +559,8 @@ mod wasm_only {
         assert!(left.is_empty(), "the dashboard has no {left:?}");
     }
 
-    /// Prometheus itself can scrape the Envoy, and finds there as many executions as the service saw.
+    /// Prometheus itself can scrape the Envoy, and finds there as many executions as the service
+    /// saw.
     async fn assert_live_scrape_counts(prometheus: &Prometheus, forwarded: usize) {
         poll_until(PATIENCE, "a live scrape", async || {
             let up = prometheus

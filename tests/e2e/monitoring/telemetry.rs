@@ -1,8 +1,8 @@
 //! Metrics by rule, traces and the audit trail, as `observability/` ships them.
 //!
 //! The audit trail is an access log that goes to a file and to an OpenTelemetry collector. The
-//! collector is a second recording `FakeService`, which may be slow, refuse, or be gone. Requests are
-//! alice's, and the default rule `payments` covers each POST.
+//! collector is a second recording `FakeService`, which may be slow, refuse, or be gone. Requests
+//! are alice's, and the default rule `payments` covers each POST.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -35,7 +35,8 @@ pub struct Allowance {
 }
 
 impl OverloadTestbed {
-    /// Waits until nothing is pending and a new payment is executed and replayed. Returns how long after `due` that was.
+    /// Waits until nothing is pending and a new payment is executed and replayed. Returns how long
+    /// after `due` that was.
     pub async fn recover(&self, due: Instant) -> Duration {
         loop {
             let asked = Instant::now();
@@ -51,7 +52,8 @@ impl OverloadTestbed {
         }
     }
 
-    /// Checks the records, and retries every key on each Envoy. Returns by how many bytes the front's memory has grown.
+    /// Checks the records, and retries every key on each Envoy. Returns by how many bytes the
+    /// front's memory has grown.
     pub async fn audit(&self, allowance: Allowance) -> usize {
         let growth = peak_resident_bytes(self.front.pid()).saturating_sub(self.idle_bytes) as usize;
         let bound = MAX_FILTER_BYTES + allowance.bytes;
@@ -73,7 +75,8 @@ impl OverloadTestbed {
             .collect();
         self.check_records(&payments).await;
 
-        // The wire stays slow while the second Envoy is asked, unless that uses it too: missing writes get no help.
+        // The wire stays slow while the second Envoy is asked, unless that uses it too: missing
+        // writes get no help.
         if self.storage.nodes.len() > 1 {
             self.wire.set_speed(Speed::UNLIMITED);
         }

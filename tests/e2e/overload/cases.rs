@@ -20,7 +20,8 @@ use super::storage::Kind;
 const CROWD: usize = 700;
 const LARGE: usize = 200_000;
 
-/// A lost write shows as a second execution only after the lease, and the default lease is a minute.
+/// A lost write shows as a second execution only after the lease, and the default lease is a
+/// minute.
 fn short_lease() -> Value {
     json!({"defaults": {"lock_ttl": "4s"}})
 }
@@ -165,7 +166,8 @@ async fn pause_for(envoy: &Envoy, time: Duration) {
     envoy.resume();
 }
 
-/// Lets a light caller pay until the wire has carried `bytes` more, and reports if it was not served meanwhile.
+/// Lets a light caller pay until the wire has carried `bytes` more, and reports if it was not
+/// served meanwhile.
 async fn pay_beside_backlog(
     testbed: &OverloadTestbed,
     direction: Direction,

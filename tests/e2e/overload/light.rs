@@ -44,9 +44,11 @@ impl LightCaller {
         }
     }
 
-    /// Reports if the caller was not served. Payments that overlap an `excused` time don't count. Returns a summary.
+    /// Reports if the caller was not served. Payments that overlap an `excused` time don't count.
+    /// Returns a summary.
     ///
-    /// A busy machine can hold any operation for longer than its timeout, so one payment in five may be refused.
+    /// A busy machine can hold any operation for longer than its timeout, so one payment in five
+    /// may be refused.
     pub async fn stop(self, excused: &[Range<Instant>]) -> String {
         self.is_stopped.store(true, Ordering::Relaxed);
         let mut tries = self.tries.await.expect("the light caller");

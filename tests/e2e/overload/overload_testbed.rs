@@ -1,4 +1,5 @@
-//! What is under test: an Envoy with one worker, a wire to its Redis, a second Envoy, the service and the clients.
+//! What is under test: an Envoy with one worker, a wire to its Redis, a second Envoy, the service
+//! and the clients.
 //!
 //! The first Envoy is the front. The wire is a network path that a test can slow down or stall. The
 //! second Envoy exists only with Redis, and shows what the front has written there.
@@ -38,7 +39,8 @@ pub enum Execution {
 pub struct OverloadTestbed {
     /// The Envoy that gets the load.
     pub front: Envoy,
-    /// It reaches one server without the wire. A cluster announces the same addresses to both Envoys.
+    /// It reaches one server without the wire. A cluster announces the same addresses to both
+    /// Envoys.
     pub second: Option<Envoy>,
     pub service: Service,
     pub storage: Storage,
@@ -51,7 +53,8 @@ pub struct OverloadTestbed {
 }
 
 impl OverloadTestbed {
-    /// `settings` are merged into a plugin configuration that has only the required ones. The wire begins without a limit.
+    /// `settings` are merged into a plugin configuration that has only the required ones. The wire
+    /// begins without a limit.
     pub async fn start(kind: Kind, execution: Execution, settings: Value) -> OverloadTestbed {
         let machine = MACHINE.lock().await;
         allow_open_files(4096);
@@ -214,7 +217,8 @@ fn envoy(service: &Service, execution: Execution) -> Builder {
     let builder = Envoy::builder()
         .workers(1)
         .drain_time_s(DRAIN_TIME.as_secs() as u32)
-        // After a refusal that closes its connection, Envoy drops the response if the worker stays busy for this long (1 s by default).
+        // After a refusal that closes its connection, Envoy drops the response if the worker stays
+        // busy for this long (1 s by default).
         .hcm_patch(json!({"delayed_close_timeout": "30s"}))
         .service_addr(service.addr())
         .service_http2(true)

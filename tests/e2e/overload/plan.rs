@@ -20,7 +20,8 @@ use super::storage::Kind;
 pub const BURST: usize = 2000;
 /// The default of `max_response_body_bytes`.
 const MAX_KEPT: usize = 256 * 1024;
-/// Responses up to this total fit one caller's share of each budget, and what a replaced configuration can hand over.
+/// Responses up to this total fit one caller's share of each budget, and what a replaced
+/// configuration can hand over.
 const MAX_FITTING: usize = 28 * MIB;
 /// The same for all responses in the embedded table, whose parts fill unevenly.
 const MAX_FITTING_TABLE: usize = 16 * MIB;

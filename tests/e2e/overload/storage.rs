@@ -109,7 +109,8 @@ impl Storage {
             .unwrap()
     }
 
-    /// Returns the names of the in-flight records, and the milliseconds that are left of their leases.
+    /// Returns the names of the in-flight records, and the milliseconds that are left of their
+    /// leases.
     pub async fn in_flight(&self) -> BTreeMap<String, i64> {
         let mut records = BTreeMap::new();
         for node in &self.nodes {

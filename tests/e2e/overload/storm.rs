@@ -1,4 +1,5 @@
-//! Runs the rounds of a storm: a burst on one worker, a heavy and a light caller, and the round's faults.
+//! Runs the rounds of a storm: a burst on one worker, a heavy and a light caller, and the round's
+//! faults.
 //!
 //! `plan.rs` draws the rounds. The heavy caller has large responses, and the light caller must
 //! still be served. A check that fails adds a finding, and any finding fails the test.
@@ -24,7 +25,8 @@ use super::storage::Kind;
 const OPERATION_BYTES: usize = 1500;
 /// What Envoy itself needs for a connection and its request.
 const CONNECTION_BYTES: usize = 40 * 1024;
-/// The responses that a replaced configuration hands over. The VM has one copy of them, and Envoy up to two.
+/// The responses that a replaced configuration hands over. The VM has one copy of them, and Envoy
+/// up to two.
 const MAX_SPILL: usize = 32 * MIB;
 const COPIES_OF_A_SPILL: usize = 3;
 /// From this length on, a hang must make operations fail.
@@ -118,8 +120,8 @@ async fn run(round: &Round, summary: &mut Summary) {
 
     testbed.wire.set_speed(round.speed);
     let light = LightCaller::start(&testbed.clients, testbed.front.addr());
-    // With a single Redis server, every eighth held payment is also retried through the other Envoy,
-    // as by a client that has lost its connection.
+    // With a single Redis server, every eighth held payment is also retried through the other
+    // Envoy, as by a client that has lost its connection.
     let is_single_server = round.kind == Kind::Server;
     let impatient = load
         .held
@@ -175,7 +177,8 @@ async fn run(round: &Round, summary: &mut Summary) {
         .extend((!findings.is_empty()).then(|| format!("{round}\n{findings}")));
 }
 
-/// Plays the faults and ends the held executions. Returns the times in which callers may be refused, and when all was over.
+/// Plays the faults and ends the held executions. Returns the times in which callers may be
+/// refused, and when all was over.
 async fn disturb(testbed: &mut OverloadTestbed, round: &Round) -> (Vec<Range<Instant>>, Instant) {
     let OverloadTestbed {
         front,

@@ -242,7 +242,8 @@ async fn a_client_that_times_out_gets_the_result(proxy: &RecipeProxy, api: &Api)
     assert_eq!(proxy.runs(&path), 1, "{path}");
 }
 
-/// `request` has run. The same JSON with other white space is replayed, and another title is refused.
+/// `request` has run. The same JSON with other white space is replayed, and another title is
+/// refused.
 async fn assert_json_is_compared_by_value(proxy: &RecipeProxy, api: &Api, request: Request) {
     let path = request.path.clone();
     let mut body: Value = serde_json::from_slice(&request.pieces().concat()).unwrap();

@@ -1,4 +1,5 @@
-//! A client and a server of the `mcp` package, with the recipe of that name between them. `tests/worker/mcp.rs` has the odd cases.
+//! A client and a server of the `mcp` package, with the recipe of that name between them.
+//! `tests/worker/mcp.rs` has the odd cases.
 //!
 //! The recipe is in `envoy/recipes/apis.yaml`. `mcp_driver.py` makes the calls, and prints what
 //! came of them as JSON. The server answers "payment N of ORDER" at an order's Nth execution.

@@ -1,4 +1,5 @@
-//! The shipped file of webhook recipes in a real Envoy. `tests/worker/webhooks/` has all cases for all senders.
+//! The shipped file of webhook recipes in a real Envoy. `tests/worker/webhooks/` has all cases for
+//! all senders.
 //!
 //! A path `/webhooks/SENDER` selects the recipe of that sender, which knows where its events have
 //! their ID.

@@ -1,4 +1,5 @@
-//! Tests the loss of acknowledged writes by failover or eviction, its mitigations, and a read-only Redis.
+//! Tests the loss of acknowledged writes by failover or eviction, its mitigations, and a read-only
+//! Redis.
 
 use serde_json::{Value, json};
 
@@ -228,8 +229,8 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     );
 }
 
-/// Sends a payment whose claim reaches Redis, and kills its Envoy, which gets no reply to the claim.
-/// Returns the payment's key and request.
+/// Sends a payment whose claim reaches Redis, and kills its Envoy, which gets no reply to the
+/// claim. Returns the payment's key and request.
 async fn kill_during_a_claim(
     doomed: &mut Envoy,
     relay: &Relay,
@@ -311,8 +312,8 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     );
 }
 
-/// With `min-replicas-to-write`, a primary without replicas refuses claims, and results wait for a writable
-/// primary.
+/// With `min-replicas-to-write`, a primary without replicas refuses claims, and results wait for a
+/// writable primary.
 #[tokio::test(flavor = "multi_thread")]
 async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     let primary = [
@@ -385,8 +386,9 @@ async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
     panic!("20 MB were not enough");
 }
 
-/// Every record has an expiry, so `volatile-*` evicts claims like `allkeys-*` does, and a duplicate runs
-/// beside the execution. Under `noeviction` a full Redis refuses what is new, and keeps what it has.
+/// Every record has an expiry, so `volatile-*` evicts claims like `allkeys-*` does, and a duplicate
+/// runs beside the execution. Under `noeviction` a full Redis refuses what is new, and keeps what
+/// it has.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
     for policy in ["noeviction", "allkeys-lru", "volatile-lru"] {

@@ -1,4 +1,5 @@
-//! HTTP gateways in front of Redis, through the compiled filter: how often the upstream ran, and what a failing gateway does.
+//! HTTP gateways in front of Redis, through the compiled filter: how often the upstream ran, and
+//! what a failing gateway does.
 //!
 //! A gateway takes Redis commands over HTTP. Its dialect is that of Webdis, or one of Upstash's
 //! two.

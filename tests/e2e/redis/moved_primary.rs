@@ -1,4 +1,5 @@
-//! Envoy follows a failover by health check (Sentinel), by DNS (managed endpoints), or by a new connection to the same address.
+//! Envoy follows a failover by health check (Sentinel), by DNS (managed endpoints), or by a new
+//! connection to the same address.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

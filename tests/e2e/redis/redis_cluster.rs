@@ -80,7 +80,8 @@ async fn shoot(client: &mut Client, key: &str) -> Shot {
     }
 }
 
-/// Clients that pay with new keys until they are stopped: each key until it is replayed, or `tries` times.
+/// Clients that pay with new keys until they are stopped: each key until it is replayed, or `tries`
+/// times.
 struct Load {
     stop: Arc<AtomicBool>,
     shots: Arc<Mutex<Vec<Shot>>>,
@@ -237,8 +238,9 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     // By now the filter knows which slots don't answer.
     let known = Instant::now();
 
-    // The dead shard's last range also has some slots of shard 1, called the border here. Their keys
-    // wait together with the dead shard's. Few random keys fall there, so a second load aims at them.
+    // The dead shard's last range also has some slots of shard 1, called the border here. Their
+    // keys wait together with the dead shard's. Few random keys fall there, so a second load aims
+    // at them.
     let range_of = |slot: usize| range_of_slot(slot.try_into().unwrap());
     // `apart` is the first slot that shares no range with the dead shard.
     let apart = (0..SLOTS)
@@ -334,8 +336,8 @@ fn assert_border_keys_wait_little(
     dead_median: Duration,
     service: &FakeService,
 ) {
-    // A key that runs waits for two operations, its claim and its result, and a refused key for one.
-    // The factor 4 allows twice that. docs/dev/flow-control.md limits any wait to 8 timeouts.
+    // A key that runs waits for two operations, its claim and its result, and a refused key for
+    // one. The factor 4 allows twice that. docs/dev/flow-control.md limits any wait to 8 timeouts.
     let (kinds, [border_median, _, longest]) = summary(of_border.iter());
     let timeout = parse_duration(Pace::CLUSTER.timeout).unwrap();
     assert!(
@@ -539,8 +541,8 @@ mod wasm_only {
 mod storms {
     use super::*;
 
-    /// Primaries crash and hang under load, and replicas take over. Only keys whose acknowledged writes were not
-    /// replicated may run once more.
+    /// Primaries crash and hang under load, and replicas take over. Only keys whose acknowledged
+    /// writes were not replicated may run once more.
     #[tokio::test(flavor = "multi_thread")]
     async fn storm_of_failovers_reruns_only_keys_whose_writes_were_not_replicated() {
         let minutes: Option<u64> = std::env::var("CHAOS_MINUTES")

@@ -86,8 +86,8 @@ async fn assert_kept(
     assert_eq!(service.executions_of(key), 1);
 }
 
-/// Retries until the store recovers. Until then, each response must be a timely 503, or a 409 while an unanswered
-/// claim is being released.
+/// Retries until the store recovers. Until then, each response must be a timely 503, or a 409 while
+/// an unanswered claim is being released.
 async fn send_until_ok(envoy: &Envoy, request: &Request) -> Response {
     let refusals = [refusal(503, "store-unavailable"), refusal(409, "in-flight")];
     poll_until(PATIENCE, "the store is back", async || {
@@ -164,7 +164,8 @@ async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_us
 }
 
 /// The completion is the write of the response to Redis. It times out, and the outbox repeats it.
-/// On a client that disconnects, see envoyproxy/envoy-wasm#272 and tetratelabs/proxy-wasm-go-sdk#437.
+/// On a client that disconnects, see envoyproxy/envoy-wasm#272 and
+/// tetratelabs/proxy-wasm-go-sdk#437.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_is_kept() {
     for link in Wiring::BOTH {
@@ -373,7 +374,8 @@ async fn retry_after_delay(
     true
 }
 
-/// After a lost reply, `redis_proxy` pairs each command with the reply of the next, for as long as commands keep coming.
+/// After a lost reply, `redis_proxy` pairs each command with the reply of the next, for as long as
+/// commands keep coming.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);

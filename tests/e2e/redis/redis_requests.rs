@@ -1,4 +1,5 @@
-//! Requests whose claims are in Redis: what waits for the claim, what is forwarded, and what Redis stores.
+//! Requests whose claims are in Redis: what waits for the claim, what is forwarded, and what Redis
+//! stores.
 //!
 //! One rule covers each POST. To make a claim wait, a test pauses Redis, with a store timeout of 8
 //! s.
@@ -41,8 +42,8 @@ async fn warm(envoy: &Envoy) {
     );
 }
 
-/// If Envoy times out during a claim, the claim's reply causes no second response and leaves no claim behind.
-/// See envoyproxy/envoy#28826.
+/// If Envoy times out during a claim, the claim's reply causes no second response and leaves no
+/// claim behind. See envoyproxy/envoy#28826.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_timeout_during_a_claim_causes_no_second_response() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
@@ -325,9 +326,9 @@ mod wasm_only {
         .await;
     }
 
-    /// A body is held while Redis is slow, then forwarded entirely or not at all.
-    /// On a large duplicate, see tetratelabs/proxy-wasm-go-sdk#278 and proxy-wasm/proxy-wasm-cpp-host#417.
-    /// On an upload that waited for its claim, see Kuadrant/wasm-shim#388 and envoyproxy/envoy#46842.
+    /// A body is held while Redis is slow, then forwarded entirely or not at all. On a large
+    /// duplicate, see tetratelabs/proxy-wasm-go-sdk#278 and proxy-wasm/proxy-wasm-cpp-host#417. On
+    /// an upload that waited for its claim, see Kuadrant/wasm-shim#388 and envoyproxy/envoy#46842.
     #[tokio::test(flavor = "multi_thread")]
     async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
         let (redis, service) = (Redis::start().await, FakeService::start().await);

@@ -1,4 +1,5 @@
-//! `min_replicas` in the native module: a failover that loses acknowledged writes, and a primary with too few replicas.
+//! `min_replicas` in the native module: a failover that loses acknowledged writes, and a primary
+//! with too few replicas.
 //!
 //! A claim counts only once that many replicas have it. `lose_writes_in_a_failover` starts one
 //! payment, cuts replication, lets that payment end, and begins three more. It then fails over,

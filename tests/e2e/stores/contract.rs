@@ -1,4 +1,5 @@
-//! The store contract, through the compiled filter: the same list of cases as natively, and real races.
+//! The store contract, through the compiled filter: the same list of cases as natively, and real
+//! races.
 //!
 //! The contract is the suite of cases that every store must pass. Here the store is the embedded
 //! table, in an Envoy with four workers. A test build of the module acts as a driver: it takes one
@@ -83,8 +84,8 @@ impl suite::Subject for Driven {
 const CALLERS: usize = 8;
 const KEYS: usize = 500;
 
-/// Sends `operation(key, caller)` for every key and caller, all callers of a key at the same time, two keys at once;
-/// the replies by key, then by caller.
+/// Sends `operation(key, caller)` for every key and caller, all callers of a key at the same time,
+/// two keys at once; the replies by key, then by caller.
 fn fire<T>(addr: SocketAddr, operation: impl Fn(usize, usize) -> Operation + Sync) -> Vec<Vec<T>>
 where
     T: DeserializeOwned + Clone + Send,
@@ -241,8 +242,8 @@ mod wasm_only {
         assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);
     }
 
-    /// Envoy's shared data can't delete a name, so a released key must be won again in its old place.
-    /// See `shared_data.cc` in proxy-wasm/proxy-wasm-cpp-host.
+    /// Envoy's shared data can't delete a name, so a released key must be won again in its old
+    /// place. See `shared_data.cc` in proxy-wasm/proxy-wasm-cpp-host.
     #[tokio::test(flavor = "multi_thread")]
     async fn exactly_one_racing_claim_wins() {
         let envoy = driver().await;

@@ -73,8 +73,8 @@ async fn flooded(plugin: Value, answering: &Server) -> (Envoy, FakeService) {
 mod longest {
     use super::*;
 
-    /// The flood uses HTTP/1.1 pipelining for speed. The claims that must survive it use both protocols.
-    /// See envoyproxy/envoy#28339, envoyproxy/envoy#17217 and gofiber/fiber#3262.
+    /// The flood uses HTTP/1.1 pipelining for speed. The claims that must survive it use both
+    /// protocols. See envoyproxy/envoy#28339, envoyproxy/envoy#17217 and gofiber/fiber#3262.
     #[tokio::test(flavor = "multi_thread")]
     async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
         const MAX_RECORDS: u64 = 10_000;

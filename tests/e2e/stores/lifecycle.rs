@@ -1,4 +1,5 @@
-//! Tests the embedded store with geometry changes, other plugins in its VM, and races across workers.
+//! Tests the embedded store with geometry changes, other plugins in its VM, and races across
+//! workers.
 //!
 //! The geometry is the table's number of buckets and their size, which follow from `max_records`. A
 //! namespace names one table in Envoy's shared data, and that table outlives a configuration. The

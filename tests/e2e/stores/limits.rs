@@ -195,7 +195,8 @@ mod also_native {
         assert_all_are_served(&envoy, &service, count, MAX_RESPONSE).await;
     }
 
-    /// Envoy's circuit breakers allow 1,024 requests by default, so the configuration must raise them.
+    /// Envoy's circuit breakers allow 1,024 requests by default, so the configuration must raise
+    /// them.
     #[tokio::test(flavor = "multi_thread")]
     async fn the_shipped_configuration_runs_over_a_thousand_detached_payments_of_one_caller() {
         let service = FakeService::start().await;

@@ -37,7 +37,8 @@ impl Held {
     }
 }
 
-/// Sends SIGTERM to `run` alone, and returns the most seconds that it says it will wait for a running request.
+/// Sends SIGTERM to `run` alone, and returns the most seconds that it says it will wait for a
+/// running request.
 pub async fn begin_stop(running: &mut Running) -> u64 {
     running.process.terminate();
     running.wait_output(" s at most").await;

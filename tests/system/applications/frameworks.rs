@@ -121,7 +121,8 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
     .await;
     let problem = refusal.expect(424).json();
 
-    // The refusal has nginx's request id, of 32 hex digits. One from Envoy would have 36 characters.
+    // The refusal has nginx's request id, of 32 hex digits. One from Envoy would have 36
+    // characters.
     assert_eq!(
         problem["request_id"].as_str().unwrap().len(),
         32,

@@ -194,7 +194,8 @@ async fn assert_a_payment_runs_once(http: &Port, fake_service: &FakeService) {
 
 /// `drain` is the most seconds for which `run` waits for running requests.
 fn assert_the_grace_period_outlasts_the_stop(pod: &Value, drain: u64) {
-    // Kubernetes must not kill it before the `preStop` sleep, the drain and Envoy's end have passed.
+    // Kubernetes must not kill it before the `preStop` sleep, the drain and Envoy's end have
+    // passed.
     let pause = pod["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]
         .as_u64()
         .unwrap();

@@ -111,7 +111,8 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     assert_eq!(values(&unit, "KillMode"), ["mixed"]);
     let drain = begin_stop(&mut service).await;
 
-    // systemd must wait longer than the seconds that `run` takes for the drain and for Envoy to end.
+    // systemd must wait longer than the seconds that `run` takes for the drain and for Envoy to
+    // end.
     assert!(
         values(&unit, "TimeoutStopSec")[0].parse::<u64>().unwrap() > drain + ENVOY_END,
         "{drain}"
@@ -168,7 +169,8 @@ fn values<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
         .collect()
 }
 
-/// Makes the unit's folders below `root`, with Envoy where a download leaves it. Returns the unit with those paths.
+/// Makes the unit's folders below `root`, with Envoy where a download leaves it. Returns the unit
+/// with those paths.
 fn install(root: &Path) -> String {
     let [etc, state, runtime] =
         ["etc", "state", "run"].map(|name| format!("{}/{name}", root.display()));

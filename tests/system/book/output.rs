@@ -1,6 +1,7 @@
 //! Compares what a command has printed with what its page shows.
 
-/// Returns the first shown line that is missing. A page may leave lines out, and `…` stands for any text.
+/// Returns the first shown line that is missing. A page may leave lines out, and `…` stands for any
+/// text.
 pub fn first_missing<'a>(shown: &'a str, printed: &str) -> Option<&'a str> {
     let mut printed = printed.lines().map(words);
     let mut shown = shown

@@ -1,4 +1,5 @@
-//! Takes the steps of a page on free ports, in an empty folder or in a copy of the repository's examples.
+//! Takes the steps of a page on free ports, in an empty folder or in a copy of the repository's
+//! examples.
 //!
 //! Each port that the page names is replaced in all scripts, files and expected output.
 
@@ -26,7 +27,8 @@ const SERVICE: u16 = 3000;
 /// A block may show a part of a file that is indented there, by fewer spaces than this.
 const INDENTATION_LIMIT: usize = 20;
 
-/// The command, with a free port where it would take its default one. The brackets keep a port from being replaced.
+/// The command, with a free port where it would take its default one. The brackets keep a port from
+/// being replaced.
 const COMMAND: &str = r#"#!/usr/bin/env bash
 case " $* " in
 ' init'*' --envoy'*)
@@ -46,7 +48,8 @@ set -a
 "#;
 
 struct Reader {
-    /// The terminals in which servers run, with their ports. They end before their folder is deleted.
+    /// The terminals in which servers run, with their ports. They end before their folder is
+    /// deleted.
     servers: Vec<(Vec<u16>, Terminal)>,
     /// The output of the last `Step::Run`.
     printed: String,

@@ -1,4 +1,5 @@
-//! Reads the steps of a page from its marks, such as `<!-- test: run -->`, or `<!-- test/redis: run -->` for one variant.
+//! Reads the steps of a page from its marks, such as `<!-- test: run -->`, or `<!-- test/redis: run
+//! -->` for one variant.
 
 use testkit::files::read;
 

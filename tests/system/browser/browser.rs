@@ -192,7 +192,8 @@ impl Browser {
         found[0] == true
     }
 
-    /// The log since the last call, without the lines about statuses such as 404, which some pages have.
+    /// The log since the last call, without the lines about statuses such as 404, which some pages
+    /// have.
     pub async fn complaints(&self) -> Vec<String> {
         let log = self.chromium.take_log().await;
         let lines = log.iter().filter(|entry| entry["level"] != "DEBUG");

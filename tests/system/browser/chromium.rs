@@ -48,7 +48,8 @@ pub struct Chromium {
 struct Group(Process);
 
 impl Chromium {
-    /// The driver is attached to a running browser: one that it had started itself would outlive it.
+    /// The driver is attached to a running browser: one that it had started itself would outlive
+    /// it.
     pub async fn start() -> Self {
         for (program, package) in [
             ("chromium", "chromium"),

@@ -60,7 +60,8 @@ async fn the_overview_shows_hostile_order_numbers_as_text(
     .await;
 }
 
-/// Both the list of results and the record's page show the facts of the payment that failed with 500.
+/// Both the list of results and the record's page show the facts of the payment that failed with
+/// 500.
 async fn a_search_finds_the_order_number(browser: &Browser, ledger_failure: &Failure) {
     browser.fill(&[("#q", "100482")]).await;
     browser.enter().await;

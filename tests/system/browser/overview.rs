@@ -141,7 +141,8 @@ async fn the_page_notices_the_end_of_its_console(console: Console, browser: &Bro
     );
 }
 
-/// Sends purchases in waves, some retries, and a few reused keys. `is_over` gets the seconds so far.
+/// Sends purchases in waves, some retries, and a few reused keys. `is_over` gets the seconds so
+/// far.
 async fn trade(shop: &ShopBehindEnvoy, is_over: impl Fn(f64) -> bool) {
     let start = Instant::now();
     for number in (0_u64..).take_while(|_| !is_over(start.elapsed().as_secs_f64())) {
@@ -236,7 +237,8 @@ async fn many_records_fill_in_without_a_reload(shop: &ShopBehindEnvoy, browser: 
 }
 
 /// Starts a TCP proxy to Redis. It passes the first `bytes` of the replies, and holds the others
-/// until the barrier `rest` opens. A survey through it stays unfinished however fast the machine is.
+/// until the barrier `rest` opens. A survey through it stays unfinished however fast the machine
+/// is.
 fn gate(redis: SocketAddr, bytes: u64, rest: &Barrier) -> Server {
     let rest = rest.clone();
     Server::start(Port::new().listen(), move |console| {

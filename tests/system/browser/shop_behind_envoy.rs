@@ -13,7 +13,8 @@ use testkit::*;
 
 pub const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-/// Under each rule, the service responds to `/declined` with 500, hangs up on `/reset`, and never responds to `/slow`.
+/// Under each rule, the service responds to `/declined` with 500, hangs up on `/reset`, and never
+/// responds to `/slow`.
 pub struct ShopBehindEnvoy {
     pub envoy: Envoy,
     pub redis: Redis,

@@ -1,4 +1,5 @@
-//! What `validate` finds around a rule with `grpc: protect`, and what `envoy-snippet` prints for one.
+//! What `validate` finds around a rule with `grpc: protect`, and what `envoy-snippet` prints for
+//! one.
 //!
 //! For gRPC, the Wasm module needs a Lua filter right behind it, which the tests call "Lua". Each
 //! case is a file with all its findings, as `SEVERITY/CODE TEXT`.
@@ -331,7 +332,8 @@ fn add_translators(cases: &mut Cases, inline: &Value) {
     );
 }
 
-/// The filter sends such a call itself, so the cluster has no client whose protocol it could follow.
+/// The filter sends such a call itself, so the cluster has no client whose protocol it could
+/// follow.
 #[test]
 fn direct_execution_needs_a_cluster_with_explicit_http2() {
     let inline = bootstrap(&["--inline"], &[]);

@@ -53,8 +53,8 @@ async fn a_payment_after_the_services_keep_alive_time_runs_once() {
         let bootstrap = shipped(file, &[("payments", &[service.addr])]);
         let envoy = Envoy::shipped(bootstrap).workers(1).start().await;
 
-        // `runs.recv()` delays the second payment until the first one's connection has been idle for
-        // long. If Envoy still used that connection, the second payment would fail.
+        // `runs.recv()` delays the second payment until the first one's connection has been idle
+        // for long. If Envoy still used that connection, the second payment would fail.
         for _ in 0..2 {
             let payment = Request::post("/payments").key(unique_key());
             let first = ask(&envoy, Protocol::Http1, &payment).await;
@@ -112,7 +112,8 @@ transport_socket: { name: tls, typed_config: { '@type': type.googleapis.com/envo
 const TYPED: &str = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { \
                      '@type': type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions,";
 
-/// A bootstrap with the filter, in which `/payments/N/` leads to the cluster `cN` with these settings.
+/// A bootstrap with the filter, in which `/payments/N/` leads to the cluster `cN` with these
+/// settings.
 fn with_clusters(all_settings: &[&str], service: &FakeService) -> Value {
     let mut bootstrap = shipped("envoy/minimal.yaml", &[("payments", &[service.addr()])]);
     let endpoints = bootstrap["static_resources"]["clusters"][0]["load_assignment"].clone();

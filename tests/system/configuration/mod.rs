@@ -1,4 +1,5 @@
-//! The commands that write and check configurations: schema, reference, `validate`, `explain`, `envoy-snippet`.
+//! The commands that write and check configurations: schema, reference, `validate`, `explain`,
+//! `envoy-snippet`.
 //!
 //! The findings of `validate` are tested in process, in crates/lint/tests.
 

@@ -46,8 +46,8 @@ fn the_loader_and_the_schema_accept_camel_case() {
     assert!(accepts(&serde_json::from_str(camel).unwrap()));
 }
 
-/// Errors a schema cannot express: relations between settings, duration bounds, regular expressions, items that differ
-/// only in case, and duplicate members.
+/// Errors a schema cannot express: relations between settings, duration bounds, regular
+/// expressions, items that differ only in case, and duplicate members.
 const BEYOND_A_SCHEMA: &[&str] = &[
     "any_size_needs_body",
     "control_header_in_other_settings",

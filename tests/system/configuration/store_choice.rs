@@ -1,6 +1,7 @@
 //! Which store each subcommand means, for each flag, variable and file.
 //!
-//! `store_choice.txt` has the results of 0.4.0. A test that fails prints the whole table as it is now.
+//! `store_choice.txt` has the results of 0.4.0. A test that fails prints the whole table as it is
+//! now.
 //!
 //! Its rows are all combinations of options from flags, variables and the file. `store=file` is the
 //! option `store` with an SQLite file, `redis=url` the option `redis` with a URL, and `-` is none.

@@ -21,8 +21,8 @@ const RULES: &str = "rules: [{ name: pay, scope: shared }]\n";
 const NOT_IN_MEMORY: &str = "\"sustained_keys_per_second\": null";
 const RECORD: &str = "idem:0000000000000000000000000000000000000000000000000000000000000000";
 
-/// The arguments, and the expected text for the last option. `REDIS` is the address of a running Redis, and
-/// nothing listens at `NOWHERE`. `write_named_files` writes the files that exist.
+/// The arguments, and the expected text for the last option. `REDIS` is the address of a running
+/// Redis, and nothing listens at `NOWHERE`. `write_named_files` writes the files that exist.
 type Case = (&'static str, &'static str);
 
 /// For each subcommand that connects to a store.

@@ -110,7 +110,8 @@ impl FormatListener<'_> {
         .await;
     }
 
-    /// Retries, and asserts that the record's page has predicted the response, and how often the service has run.
+    /// Retries, and asserts that the record's page has predicted the response, and how often the
+    /// service has run.
     async fn retry(&self, payment: &Payment, status: u16, executions: usize) -> Response {
         let predicted = self
             .operator

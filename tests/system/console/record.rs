@@ -275,7 +275,8 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             .await
             .expect(200, "Status 201, encrypted with the key 2026-12");
 
-        // The failed record expired after `LIFE`, an hour. Resolving gave it the longer `record_ttl`.
+        // The failed record expired after `LIFE`, an hour. Resolving gave it the longer
+        // `record_ttl`.
         let life = Duration::from_millis(redis.command(&["PTTL", &failed]).parse().unwrap());
         assert!(life > LIFE, "it has the rule's record_ttl: {life:?}");
     }

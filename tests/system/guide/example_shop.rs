@@ -1,4 +1,5 @@
-//! Runs the files of examples/payments/ as they are: instances of the service on one database, behind `run --settle`.
+//! Runs the files of examples/payments/ as they are: instances of the service on one database,
+//! behind `run --settle`.
 //!
 //! A request goes from the client through Envoy and the load balancer to an instance, which calls
 //! the provider. The example's rule is detached, and gives up on the service after 3 seconds.
@@ -92,7 +93,8 @@ impl ExampleShop {
         }
     }
 
-    /// Waits until the instance is up, and returns a payment that goes to it. The order is also its key.
+    /// Waits until the instance is up, and returns a payment that goes to it. The order is also its
+    /// key.
     pub async fn payment(&self, order: &str, amount: u32, instance: usize) -> Request {
         let instance = &self.instances[instance];
         drop(instance.process.lock().await);

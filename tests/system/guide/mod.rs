@@ -1,4 +1,5 @@
-//! The example of docs/guides/partially-applied-handlers.md, which is in examples/payments/, behind `idempotency run --settle`.
+//! The example of docs/guides/partially-applied-handlers.md, which is in examples/payments/, behind
+//! `idempotency run --settle`.
 
 mod example_shop;
 mod moments;

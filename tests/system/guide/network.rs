@@ -1,4 +1,5 @@
-//! The points at which a test stops a payment, and a load balancer in front of the service's instances.
+//! The points at which a test stops a payment, and a load balancer in front of the service's
+//! instances.
 //!
 //! The original request writes a pending row into the service's database, has the provider charge
 //! the card, and makes the row final. If its record fails, `settle` sends a status query.

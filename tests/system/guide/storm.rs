@@ -34,7 +34,8 @@ struct Plan {
     start: Duration,
     point: Point,
     crashes: bool,
-    /// For how long after the client's first answer the original, or its call to the provider, stays at the point.
+    /// For how long after the client's first answer the original, or its call to the provider,
+    /// stays at the point.
     stall: Duration,
 }
 
@@ -71,7 +72,8 @@ async fn payments_that_time_out_or_crash_get_a_true_final_answer_and_are_never_c
     for (plan, told) in plans.iter().zip(&told) {
         assert!(!is_final(&told.first), "{plan:?}: {:?}", told.first);
         assert!(told.after < FINAL_WITHIN, "{plan:?}: {:?}", told.after);
-        // The order has exactly one charge, the one in its receipt. So no cancelled key was charged.
+        // The order has exactly one charge, the one in its receipt. So no cancelled key was
+        // charged.
         assert_eq!(told.receipt.status, 201, "{plan:?}");
         shop.assert_true(&plan.order, &told.receipt);
         let way = if shop.questions(&plan.order) > 0 {

@@ -83,7 +83,8 @@ impl Clients {
         }
     }
 
-    /// Waits until both proxies have run a key that is new from now on, and returns how long that took.
+    /// Waits until both proxies have run a key that is new from now on, and returns how long that
+    /// took.
     pub async fn wait_served(&self) -> Duration {
         let began = Instant::now();
         eventually("new keys run", async || {
@@ -105,7 +106,8 @@ impl Clients {
         .await;
     }
 
-    /// Sends new keys until `faults` is over, waits for the final answer of each, and asks for each replay again.
+    /// Sends new keys until `faults` is over, waits for the final answer of each, and asks for each
+    /// replay again.
     pub async fn send_during(&self, faults: impl Future<Output = ()>) -> History {
         let (mut faults, mut open, mut ends) =
             (std::pin::pin!(faults), FuturesUnordered::new(), Vec::new());
@@ -131,7 +133,8 @@ impl Clients {
         History::new(Scenario::Outages, self.ledger.keys().clone())
     }
 
-    /// Sends a new key to both proxies in turn, until it is replayed or refused for good. Every fifth has two clients at once.
+    /// Sends a new key to both proxies in turn, until it is replayed or refused for good. Every
+    /// fifth has two clients at once.
     async fn follow(&self, number: usize) -> (String, Request, End) {
         let key = unique_key();
         // The first proxy changes with each key, and the rule with every second, so all four pairs

@@ -41,9 +41,9 @@ fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
     pairs
 }
 
-/// Applies one pair of faults after the other under load, and audits the history. `way` says whether
-/// the proxies are instances of `run`, or Envoys with store services. Without `HISTORY_MINUTES`,
-/// only `fixed_pairs` run.
+/// Applies one pair of faults after the other under load, and audits the history. `way` says
+/// whether the proxies are instances of `run`, or Envoys with store services. Without
+/// `HISTORY_MINUTES`, only `fixed_pairs` run.
 async fn check<S: Store>(mut store: S, way: Way, fixed_pairs: &[[S::Fault; 2]]) {
     let service = FakeService::start().await;
     let mut proxies = Proxies::start(way, &service, &store).await;
@@ -74,8 +74,8 @@ async fn check<S: Store>(mut store: S, way: Way, fixed_pairs: &[[S::Fault; 2]]) 
             let ended = Instant::now();
             let recovery = clients.wait_served().await;
 
-            // The next pair begins only when all waiting clients have an answer. Otherwise the pairs
-            // would merge into one long outage.
+            // The next pair begins only when all waiting clients have an answer. Otherwise the
+            // pairs would merge into one long outage.
             clients.wait_answered(ended).await;
             println!(
                 "{way:?}, seed {seed}, round {round}: {pair:?}; new keys ran after {recovery:.1?}, all were answered after {:.1?}",

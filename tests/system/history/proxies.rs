@@ -1,4 +1,5 @@
-//! The two proxies: instances of `run`, or Envoys in front of two store services. A stop or a kill ends the command's process.
+//! The two proxies: instances of `run`, or Envoys in front of two store services. A stop or a kill
+//! ends the command's process.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -154,8 +154,8 @@ async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, 
                 servers.password_file();
             }
             Fault::Failover => {
-                // The replica must have copied the data and written it to disk, or a crash after the
-                // failover would lose records.
+                // The replica must have copied the data and written it to disk, or a crash after
+                // the failover would lose records.
                 servers
                     .replica
                     .wait_reply("INFO replication", "master_link_status:up")

@@ -119,7 +119,8 @@ async fn the_envoy_on_the_path_wins_over_another_version_beside_the_command() {
     assert_eq!([beside_started, on_path_started], [false, true]);
 }
 
-/// With `--link-mode=symlink`, uv installs a link into its cache, and `uv tool` a link to that link.
+/// With `--link-mode=symlink`, uv installs a link into its cache, and `uv tool` a link to that
+/// link.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_envoy_beside_a_link_to_the_program_is_found() {
     let machine = Machine::new();

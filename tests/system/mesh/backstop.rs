@@ -278,7 +278,8 @@ fn a_backstop_with_many_paths_stays_far_below_the_resource_size_limit() {
     let values = json!({"paths": paths, "filter": {"defaults": {"missing_key": "pass"}}});
 
     let size = render(Role::Gateway, &values).len();
-    // By default, etcd takes resources of up to 1.5 MB. The whole chart stays near a quarter of that.
+    // By default, etcd takes resources of up to 1.5 MB. The whole chart stays near a quarter of
+    // that.
     assert!(size < 400_000, "{size} bytes");
 }
 

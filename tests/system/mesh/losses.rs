@@ -54,8 +54,8 @@ fn inline_payment(key: &str) -> Request {
 
 async fn no_loss_repeats_a_payment(role: Role) {
     let release = retrying(role, json!({})).await;
-    // The EnvoyFilter `idempotency` gives a waypoint the store's cluster, so without it the store is
-    // unavailable. The other proxies still run the payment once, and pass on the service's 500.
+    // The EnvoyFilter `idempotency` gives a waypoint the store's cluster, so without it the store
+    // is unavailable. The other proxies still run the payment once, and pass on the service's 500.
     let without_patches = if role == Role::Waypoint {
         Outcome {
             status: 503,

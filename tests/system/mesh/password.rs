@@ -58,7 +58,8 @@ fn postgres_with_password(password: &str) -> Postgres {
     postgres
 }
 
-/// Updates a Secret's volume as the kubelet does: it writes a new folder, and replaces the link `..data`.
+/// Updates a Secret's volume as the kubelet does: it writes a new folder, and replaces the link
+/// `..data`.
 fn publish(volume: &Path, password: &str) {
     let folder = volume.join(format!("..{password}"));
     std::fs::create_dir(&folder).unwrap();

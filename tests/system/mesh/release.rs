@@ -1,4 +1,5 @@
-//! An installed release of the chart: its resources in the model of a mesh, and its store's pods as processes.
+//! An installed release of the chart: its resources in the model of a mesh, and its store's pods as
+//! processes.
 //!
 //! No cluster runs. The model translates the resources into Envoy's configuration as Istio or Envoy
 //! Gateway would, and each proxy is a real Envoy. A `Role` is the kind of proxy. The chart's store
@@ -32,7 +33,8 @@ pub struct Release {
     _redis: Redis,
 }
 
-/// The manifests of a target's example with `values` laid over it, in the namespace of what it protects.
+/// The manifests of a target's example with `values` laid over it, in the namespace of what it
+/// protects.
 pub fn render(role: Role, values: &Value) -> String {
     let target = match role {
         Role::Gateway => "istio-gateway",
@@ -143,8 +145,8 @@ impl Release {
         self.site.assert_replays(pods[1], &key, &first).await;
     }
 
-    /// Runs the Deployment's container with its arguments and environment, but on free ports of this machine.
-    /// Without `drain_time`, it keeps the chart's.
+    /// Runs the Deployment's container with its arguments and environment, but on free ports of
+    /// this machine. Without `drain_time`, it keeps the chart's.
     async fn store_pod(&self, drain_time: Option<&str>) -> StoreService {
         let container = self.container();
         let arguments = container["args"]
@@ -190,7 +192,8 @@ impl Release {
         &self.deployment()["spec"]["template"]["spec"]["containers"][0]
     }
 
-    /// The host of the Service that selects the Deployment's pods, and leads to the port on which they listen.
+    /// The host of the Service that selects the Deployment's pods, and leads to the port on which
+    /// they listen.
     fn store_host(&self) -> String {
         let service = self.site.cluster.service_of(self.deployment());
         let port = format!(":{}", service["spec"]["ports"][0]["targetPort"]);

@@ -24,8 +24,8 @@ async fn keeps_the_guarantee(role: Role) {
         helm_test::assert_passes_only_with_the_filter(site, [&first, &second]).await;
     }
 
-    // A client leaves while its payment runs, and Envoy cancels the request. The outcome is unknown,
-    // so the retry gets 424, and the service has run once.
+    // A client leaves while its payment runs, and Envoy cancels the request. The outcome is
+    // unknown, so the retry gets 424, and the service has run once.
     let (key, request) = site.running(&first).await.leave();
     let (retry, _) = ask_until_decided(&second, Protocol::Http1, &request).await;
     assert_eq!(

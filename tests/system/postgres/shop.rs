@@ -156,8 +156,8 @@ impl Shop {
     }
 }
 
-/// Creates the user `shop`, who has no special rights, and returns its URL. Restrictions don't apply
-/// to a superuser.
+/// Creates the user `shop`, who has no special rights, and returns its URL. Restrictions don't
+/// apply to a superuser.
 pub fn ordinary_user(postgres: &Postgres) -> String {
     postgres.sql("CREATE USER shop; GRANT CREATE ON DATABASE postgres TO shop");
     format!("postgres://shop@{}/postgres", postgres.addr())

@@ -1,4 +1,5 @@
-//! What `protect` says about the size of the store, and that the module takes the quotas of a large one.
+//! What `protect` says about the size of the store, and that the module takes the quotas of a large
+//! one.
 
 use testkit::{FakeService, Port, Redis, RedisServer, assert_runs_once};
 

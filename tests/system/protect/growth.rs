@@ -1,4 +1,5 @@
-//! A shop outgrows its quota. It is warned first, by an alert or by `shadow`, and follows the advice.
+//! A shop outgrows its quota. It is warned first, by an alert or by `shadow`, and follows the
+//! advice.
 
 use std::process::Command;
 

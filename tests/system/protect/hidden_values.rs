@@ -1,5 +1,5 @@
-//! Envoy's dump hides secrets, and has values where the file has variables. `protect` takes neither for a
-//! change, as long as the last output shows that the value is unchanged.
+//! Envoy's dump hides secrets, and has values where the file has variables. `protect` takes neither
+//! for a change, as long as the last output shows that the value is unchanged.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! `protect` notices when the user's own lists of statuses get lost, as when the file is written anew.
+//! `protect` notices when the user's own lists of statuses get lost, as when the file is written
+//! anew.
 
 use testkit::{FakeService, Protocol, Redis, Reply, ask, exit, new_payment};
 

@@ -1,5 +1,5 @@
-//! A recipe that is pasted beside the rule for payments leaves that rule as it was, and each warning
-//! says what a retry really gets.
+//! A recipe that is pasted beside the rule for payments leaves that rule as it was, and each
+//! warning says what a retry really gets.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! What is particular to compact records: compressed responses, reading only heads, rights, and foreign strings.
+//! What is particular to compact records: compressed responses, reading only heads, rights, and
+//! foreign strings.
 //!
 //! A compact record is one Redis string instead of a hash. Its head is the part before the
 //! response.

@@ -1,5 +1,5 @@
-//! `idempotency inspect`, `list`, `forget` and `resolve`: the real command against a real Redis, whose records the
-//! filter's own operations made.
+//! `idempotency inspect`, `list`, `forget` and `resolve`: the real command against a real Redis,
+//! whose records the filter's own operations made.
 
 mod changes;
 mod compact;

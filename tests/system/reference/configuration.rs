@@ -1,7 +1,8 @@
 //! Generates docs/reference/settings.md from the loader's table of settings and from
 //! `examples.txt`.
 //!
-//! In `examples.txt`, a line `== PATH PATH …` begins the YAML that is the example of those settings.
+//! In `examples.txt`, a line `== PATH PATH …` begins the YAML that is the example of those
+//! settings.
 
 use idempotency::config::{Kind, Members, Setting, settings};
 use idempotency::http::header_names::{TABLE, Trait};

@@ -1,5 +1,5 @@
-//! Generates the reference pages from the code. Each test fails while its page is stale, and rewrites the page under
-//! `UPDATE_REFERENCE=1`, which `make reference` sets.
+//! Generates the reference pages from the code. Each test fails while its page is stale, and
+//! rewrites the page under `UPDATE_REFERENCE=1`, which `make reference` sets.
 
 #![allow(
     clippy::disallowed_names,

@@ -11,7 +11,8 @@ pub type ReferenceEntry = (String, String);
 
 /// Fails unless the page has each entry once, as it is now.
 ///
-/// A block's mark names its entries, as in `<!-- generated: key key.* -->`. A final `*` matches any suffix.
+/// A block's mark names its entries, as in `<!-- generated: key key.* -->`. A final `*` matches any
+/// suffix.
 pub fn check(path: &str, entries: Vec<ReferenceEntry>) {
     let after = fill(&read(path), entries).unwrap_or_else(|error| panic!("{path}: {error}"));
     check_file(path, &after);

@@ -111,7 +111,8 @@ impl Build {
     }
 }
 
-/// A build's `envoy/redis.yaml` with HTTP/2 to the service. Envoy drops the trailers of a service that it reaches by HTTP/1.1.
+/// A build's `envoy/redis.yaml` with HTTP/2 to the service. Envoy drops the trailers of a service
+/// that it reaches by HTTP/1.1.
 pub fn with_http2(build: Build, fake_service: &FakeService) -> Value {
     const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
     let mut bootstrap = build.bootstrap("envoy/redis.yaml", build, fake_service);

@@ -1,4 +1,5 @@
-//! The chart has each released value, with its default. `make test-mesh` also renders `chart-values.txt`.
+//! The chart has each released value, with its default. `make test-mesh` also renders
+//! `chart-values.txt`.
 //!
 //! The chart exists since 0.3.0, which is `VERSIONS[2]`.
 

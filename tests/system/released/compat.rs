@@ -1,4 +1,5 @@
-//! `make compat`: the released modules run beside today's on one Redis, and are replaced by it in a running Envoy.
+//! `make compat`: the released modules run beside today's on one Redis, and are replaced by it in a
+//! running Envoy.
 
 #![allow(
     clippy::disallowed_names,

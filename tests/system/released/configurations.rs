@@ -16,10 +16,12 @@ use crate::fixture::{command, fixture};
 /// Begins the line with the path of the file that follows.
 const MARK: &str = "\n======== ";
 
-/// Joins the files of a release into one text. A fuzzer's input is included if the release accepts it.
+/// Joins the files of a release into one text. A fuzzer's input is included if the release accepts
+/// it.
 fn collect(version: &'static str) -> String {
     let source = legacy_file(version, "source");
-    // Releases up to 0.2.0 have a file for each accepted configuration, and later ones have case files.
+    // Releases up to 0.2.0 have a file for each accepted configuration, and later ones have case
+    // files.
     let folders = [
         ("envoy", "yaml"),
         ("deploy/envoy.yaml", "yaml"),

@@ -1,6 +1,7 @@
 //! Saves and restores a store.
 //!
-//! The records of a Redis are text: `KEY FIELD HEX` for each field of a hash, and `KEY - HEX` for a compact record.
+//! The records of a Redis are text: `KEY FIELD HEX` for each field of a hash, and `KEY - HEX` for a
+//! compact record.
 
 use std::path::Path;
 

@@ -20,8 +20,8 @@ pub type Facts = BTreeSet<String>;
 /// Describes a member that is null, and that a later version may give a value.
 const PRESENT: &str = "present";
 
-/// The path of a fixture. If it is missing under `make released-fixtures`, `record` first produces it with the release.
-/// One that an earlier release has too becomes a link.
+/// The path of a fixture. If it is missing under `make released-fixtures`, `record` first produces
+/// it with the release. One that an earlier release has too becomes a link.
 pub async fn fixture_file(
     version: &'static str,
     file: &str,
@@ -62,7 +62,8 @@ pub async fn fixture(
 
 /// Asserts that each fact that `observe` found in a release holds today. Returns their number.
 ///
-/// `changed` has the beginnings of those facts of 0.1.0 that 0.2.0 changed. CHANGELOG.md has an update step for each.
+/// `changed` has the beginnings of those facts of 0.1.0 that 0.2.0 changed. CHANGELOG.md has an
+/// update step for each.
 pub async fn assert_kept(
     version: &'static str,
     name: &str,
@@ -184,7 +185,8 @@ pub fn command(build: Build, folder: &Path, line: &str) -> Output {
     }
 }
 
-/// Compiles a file of this folder against a release's library, and returns the result of its `report()`.
+/// Compiles a file of this folder against a release's library, and returns the result of its
+/// `report()`.
 pub fn report_of(version: &str, file: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(

@@ -1,4 +1,5 @@
-//! A released Envoy and today's share one Redis. Each in turn runs the request, and the other gets the retries.
+//! A released Envoy and today's share one Redis. Each in turn runs the request, and the other gets
+//! the retries.
 //!
 //! Encryption exists since 0.2.0, and the compact record format since 0.3.0.
 

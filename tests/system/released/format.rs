@@ -28,7 +28,8 @@ async fn finish(running: HeldRequest) -> Executed {
     }
 }
 
-/// Runs a request with a small response, one with a large response that compresses well, and one that fails.
+/// Runs a request with a small response, one with a large response that compresses well, and one
+/// that fails.
 async fn execute_each(envoy: &Envoy) -> Vec<Executed> {
     let mut executed = Vec::new();
     for (path, status) in [("/pay", 200), ("/large", 201), ("/fail", 500)] {

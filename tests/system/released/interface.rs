@@ -1,4 +1,5 @@
-//! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the releases.
+//! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the
+//! releases.
 //!
 //! Each test's `observe` describes a build as facts, one line of text each. Each fact that was
 //! recorded from a release must still hold today, except the listed changes since 0.1.0. The lower
@@ -131,7 +132,8 @@ fn flags(help: &str) -> Vec<String> {
     flags
 }
 
-/// The values that `--help` lists one on each line, because they have descriptions. Each is with its flag.
+/// The values that `--help` lists one on each line, because they have descriptions. Each is with
+/// its flag.
 fn described_values(help: &str) -> Vec<String> {
     let mut flag = "ARGUMENT";
     let mut values = Vec::new();

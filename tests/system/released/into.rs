@@ -1,4 +1,5 @@
-//! The file that a released `envoy-snippet --into` made of a user's bootstrap is still valid, and today's module runs in it.
+//! The file that a released `envoy-snippet --into` made of a user's bootstrap is still valid, and
+//! today's module runs in it.
 //!
 //! The folder of each release from 0.5.0 on, which is `VERSIONS[4]`, has the user's bootstrap, the
 //! rules, and the recorded output `into.yaml`. The bootstrap's routes lead to the cluster `shop`,
@@ -107,7 +108,8 @@ async fn the_route_ids_of_earlier_releases_get_a_note_and_no_warning() {
     }
 }
 
-/// Replaces the embedded store of each plugin configuration with Redis, and leaves the rest as it is.
+/// Replaces the embedded store of each plugin configuration with Redis, and leaves the rest as it
+/// is.
 fn use_redis_store(part: &mut Value) {
     match part {
         Value::String(text) if text.contains("\"shared_data\"") => {

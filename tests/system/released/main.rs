@@ -1,6 +1,7 @@
 //! What the releases stored, accepted and printed still holds for today's code.
 //!
-//! The folder of each version has fixtures that its own code produced. `make released-fixtures` produces those that are missing.
+//! The folder of each version has fixtures that its own code produced. `make released-fixtures`
+//! produces those that are missing.
 
 #![allow(
     clippy::disallowed_names,

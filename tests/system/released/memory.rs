@@ -211,7 +211,8 @@ async fn open_whole(version: &'static str) -> Table {
     table
 }
 
-/// Today's build can't read that table. If it took it for an empty one, its requests would run again.
+/// Today's build can't read that table. If it took it for an empty one, its requests would run
+/// again.
 #[tokio::test]
 async fn the_table_of_0_1_0_is_refused_and_its_outbox_opens_whole() {
     let cas = shared_data("0.1.0").await;

@@ -1,4 +1,5 @@
-//! A user's program against the library. It must compile unchanged with 0.2.0 and with every later version.
+//! A user's program against the library. It must compile unchanged with 0.2.0 and with every later
+//! version.
 //!
 //! It is no test itself: `interface.rs` compares today's `report()` with that of each release.
 

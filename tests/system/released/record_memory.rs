@@ -1,4 +1,5 @@
-//! Fills an embedded table and an outbox, and prints Envoy's shared data. Only the releases compile this file.
+//! Fills an embedded table and an outbox, and prints Envoy's shared data. Only the releases compile
+//! this file.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -87,7 +88,8 @@ fn end(number: u8) -> Option<Write> {
     })
 }
 
-/// Records 0 to 23 are in the table. Records 24 to 35 are in flight there, and their ends are in the outbox.
+/// Records 0 to 23 are in the table. Records 24 to 35 are in flight there, and their ends are in
+/// the outbox.
 pub fn report() -> String {
     let config = r#"{"store": {"shared_data": {"max_records": 256}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     let config = load(config.as_bytes()).unwrap();

@@ -1,4 +1,5 @@
-//! The records that a released filter left in Redis get the same responses, and the same output of the command.
+//! The records that a released filter left in Redis get the same responses, and the same output of
+//! the command.
 
 use std::convert::identity;
 use std::path::Path;

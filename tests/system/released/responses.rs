@@ -1,4 +1,5 @@
-//! The kinds of response that 0.3.0 was the first to store are replayed whole: with trailers, of gRPC calls, and compressed.
+//! The kinds of response that 0.3.0 was the first to store are replayed whole: with trailers, of
+//! gRPC calls, and compressed.
 
 use std::convert::identity;
 

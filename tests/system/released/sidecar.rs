@@ -1,7 +1,8 @@
-//! A gateway and the sidecar behind it, of which one has today's module and the other that of 0.9.0.
+//! A gateway and the sidecar behind it, of which one has today's module and the other that of
+//! 0.9.0.
 //!
-//! The refusals of 0.9.0 identify only the key, so today's gateway can't tell them from those that a
-//! service has passed on.
+//! The refusals of 0.9.0 identify only the key, so today's gateway can't tell them from those that
+//! a service has passed on.
 
 use testkit::*;
 

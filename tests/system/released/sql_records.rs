@@ -1,5 +1,6 @@
-//! The SQLite file and the PostgreSQL database that a released `idempotency run` left give the same responses, and the same output
-//! of the command. The configuration is the one that the release's `init` wrote.
+//! The SQLite file and the PostgreSQL database that a released `idempotency run` left give the same
+//! responses, and the same output of the command. The configuration is the one that the release's
+//! `init` wrote.
 //!
 //! The lower bounds on the number of compared facts catch an incomplete fixture.
 
@@ -119,7 +120,8 @@ impl LegacySetup {
         barrier.wait_arrived(1, PATIENCE).await;
         run.process.kill();
 
-        // The second start waits for the lease to end. Its orderly stop moves SQLite's log into the file.
+        // The second start waits for the lease to end. Its orderly stop moves SQLite's log into the
+        // file.
         let (mut run, addr) = self.run(build, &service).await;
         eventually("the lease ends", async || {
             send(addr, &request(ABANDONED)).await.status == 424
@@ -309,8 +311,8 @@ mod postgres {
         assert!(assert_kept(version, "postgres-read", &[], observe).await > TOO_FEW_FACTS);
     }
 
-    /// Since 0.10.0, the row of a released key has a negative expiry. `postgres.sql` lacks that row,
-    /// because it is swept within a second. The store's probe leaves such a row too.
+    /// Since 0.10.0, the row of a released key has a negative expiry. `postgres.sql` lacks that
+    /// row, because it is swept within a second. The store's probe leaves such a row too.
     const HAS_RELEASED_ROW: &str =
         "EXISTS (SELECT FROM idempotency_v1.records WHERE expires < 0 AND key <> 'probe')";
     /// Makes each `DELETE` skip its rows.

@@ -1,4 +1,5 @@
-//! The JSON members, exit codes, codes of findings and metrics that the command has had since 0.3.0.
+//! The JSON members, exit codes, codes of findings and metrics that the command has had since
+//! 0.3.0.
 //!
 //! The lower bounds on the number of compared facts catch an incomplete fixture.
 
@@ -89,7 +90,8 @@ fn codes(build: Build) -> String {
     let codes = table
         .lines()
         .filter_map(|line| line.split_once(before)?.1.strip_suffix(after));
-    // `--allow` doesn't take the code `config`: such a finding is allowed by the name of its setting.
+    // `--allow` doesn't take the code `config`: such a finding is allowed by the name of its
+    // setting.
     codes
         .filter(|code| *code != "config")
         .map(|code| format!("{code}\n"))

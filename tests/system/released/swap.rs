@@ -10,8 +10,9 @@ use crate::build::{Build, VERSIONS, start_linked};
 
 const H1: Protocol = Protocol::Http1;
 
-/// An Envoy with the module of this release, to which an empty Wasm section named `release` is added.
-/// Right after a release, today's module has the same bytes, and Envoy would not replace the VM.
+/// An Envoy with the module of this release, to which an empty Wasm section named `release` is
+/// added. Right after a release, today's module has the same bytes, and Envoy would not replace the
+/// VM.
 fn with_module_of(version: &'static str) -> envoy::Builder {
     let module = Build::Released(version).module();
     let (copy, path) = (
@@ -82,7 +83,8 @@ async fn the_embedded_table_of_0_10_0_survives_the_swap() {
 
 /// Starts Envoy with the release, lets it write records, and swaps to today's module.
 async fn assert_table_survives_the_swap(version: &'static str) {
-    // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's usual timeout.
+    // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's
+    // usual timeout.
     let routes =
         vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}})];
     let (mut envoy, service) = with_module_of(version)

@@ -1,4 +1,5 @@
-//! A release that can't read a response with trailers neither replays it without them nor runs its request again.
+//! A release that can't read a response with trailers neither replays it without them nor runs its
+//! request again.
 //!
 //! Trailers are stored since 0.3.0. An earlier release answers the retry of such a record with 503.
 

@@ -118,7 +118,8 @@ async fn assert_a_new_token_gets_the_replay(
     assert!(running.ask(&retry).await.replays(first));
 }
 
-/// A token whose `nbf` (not before) is 10 s ahead is accepted, but not one that is 10 minutes ahead.
+/// A token whose `nbf` (not before) is 10 s ahead is accepted, but not one that is 10 minutes
+/// ahead.
 async fn assert_only_a_small_clock_skew_is_allowed(
     running: &Running,
     issuer: &Issuer,
@@ -262,7 +263,8 @@ async fn a_jwks_server_may_start_after_run() {
     .await;
 }
 
-/// The access tokens of Cognito and Clerk have no audience. They name a client, in `client_id` or `azp`.
+/// The access tokens of Cognito and Clerk have no audience. They name a client, in `client_id` or
+/// `azp`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     let (service, scratch, issuer) = (FakeService::start().await, Scratch::new(), Issuer::new());

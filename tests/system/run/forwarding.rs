@@ -26,7 +26,8 @@ rules:
 - { name: peer, match: { path: { prefix: /peer } }, scope: [{ header: x-envoy-external-address }] }
 ";
 
-/// Headers by which a client could steer Envoy or the filter. No value of them may reach the service.
+/// Headers by which a client could steer Envoy or the filter. No value of them may reach the
+/// service.
 const STEERING: [(&str, &str); 6] = [
     ("x-envoy-retry-on", "5xx"),
     ("x-envoy-upstream-stream-duration-ms", "1"),
@@ -80,7 +81,8 @@ fn assert_client_is_the_peer(seen: &Seen) {
     assert_eq!(seen.header("x-forwarded-proto"), Some("http"));
 }
 
-/// The checks share one `run`. Its `--trusted-proxy` lists other addresses, and loopback stays trusted.
+/// The checks share one `run`. Its `--trusted-proxy` lists other addresses, and loopback stays
+/// trusted.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarding_headers_from_loopback_are_trusted_and_affect_no_key_or_fingerprint() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());

@@ -23,7 +23,8 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
     assert_eq!(running.events("warning"), [] as [Value; 0]);
 }
 
-/// The client gets 504 after the `--timeout` of 1 s. The payment goes on, and a retry gets its result.
+/// The client gets 504 after the `--timeout` of 1 s. The payment goes on, and a retry gets its
+/// result.
 async fn assert_a_slow_payment_is_replayed(
     running: &Running,
     service: &FakeService,

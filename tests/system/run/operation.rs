@@ -199,8 +199,9 @@ async fn assert_alive_but_not_ready_during_a_stop(running: &mut Running, service
     );
 }
 
-/// `/login` and `/pay/events` were requested three times each. Each has one note, without the query.
-/// `more` counts the notes that were left out since the previous one, so the first note has 0.
+/// `/login` and `/pay/events` were requested three times each. Each has one note, without the
+/// query. `more` counts the notes that were left out since the previous one, so the first note has
+/// 0.
 fn assert_repeated_requests_got_one_note(running: &Running) {
     for (event, path) in [("uncovered", "/login"), ("buffered_stream", "/pay/events")] {
         assert_eq!(

@@ -1,4 +1,5 @@
-//! The command's clients take the self-signed certificate of docs/deploy/run.md, as curl and redis-cli do.
+//! The command's clients take the self-signed certificate of docs/deploy/run.md, as curl and
+//! redis-cli do.
 
 use std::process::Command;
 

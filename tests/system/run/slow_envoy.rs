@@ -15,7 +15,8 @@ use testkit::scratch::Scratch;
 use testkit::{FakeService, Port, Process, Protocol, Request, eventually, new_payment, send_once};
 
 const RULES: &str = "rules: [{ name: pay, scope: shared, match: { path: { prefix: /pay } } }]";
-/// A shell script that uses the CPU until the file `busy` is removed, at the latest with the folder.
+/// A shell script that uses the CPU until the file `busy` is removed, at the latest with the
+/// folder.
 const SPIN: &str = ": > busy; while [ -e busy ]; do :; done";
 const DAY: u64 = 86_400;
 
@@ -90,7 +91,8 @@ impl SlowEnvoyFixture {
         eventually("the work begins", async || busy.exists()).await;
     }
 
-    /// Sets the clock ahead until the command reports that it has waited for a day, and ends `SPIN`.
+    /// Sets the clock ahead until the command reports that it has waited for a day, and ends
+    /// `SPIN`.
     async fn work_for_a_day(&self, process: &Process) {
         self.skip_until("the first report", || {
             let output = process.output();

@@ -331,7 +331,8 @@ rules:
 async fn assert_only_covered_requests_time_out(service: &FakeService, running: &Running) {
     service.respond("/", Reply::ok("late").after(Duration::from_secs(2)));
     let (key, covered) = new_payment("/pay");
-    // Uncovered are a GET, a path without a rule, an exempt path, and another host than `shop.test`.
+    // Uncovered are a GET, a path without a rule, an exempt path, and another host than
+    // `shop.test`.
     let uncovered = [
         Request::get("/pay"),
         Request::post("/report"),

@@ -1,5 +1,5 @@
-//! Each limit raises an alert before it refuses a payment. The tests fill small limits of `run`, and
-//! feed its metrics to the shipped alerts. `protect::growth` follows the runbook.
+//! Each limit raises an alert before it refuses a payment. The tests fill small limits of `run`,
+//! and feed its metrics to the shipped alerts. `protect::growth` follows the runbook.
 
 use serde_json::{Value, json};
 use testkit::alerts::{Scrape, Timeline};

@@ -1,5 +1,5 @@
-//! One record that needs a decision is enough for an alert. Such a record has failed or is abandoned,
-//! so its retries get 424 until an operator resolves it.
+//! One record that needs a decision is enough for an alert. Such a record has failed or is
+//! abandoned, so its retries get 424 until an operator resolves it.
 
 use serde_json::json;
 use testkit::cli::{Running, url};

@@ -1,4 +1,5 @@
-//! The alerts on Envoy's own metrics, with the names and the statistics that a mesh gives its proxies.
+//! The alerts on Envoy's own metrics, with the names and the statistics that a mesh gives its
+//! proxies.
 
 use serde_json::{Value, json};
 use testkit::*;

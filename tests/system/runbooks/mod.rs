@@ -21,7 +21,8 @@ use testkit::files::read;
 use testkit::prometheus::{History, Prometheus};
 use testkit::*;
 
-/// An alert, its runbook, and the exit code and a part of the output of the runbook's first command during the fault.
+/// An alert, its runbook, and the exit code and a part of the output of the runbook's first command
+/// during the fault.
 #[derive(Clone, Copy, Debug)]
 pub struct AlertCase {
     name: &'static str,
@@ -440,8 +441,8 @@ async fn take_over_a_running_payment(
     running
 }
 
-/// Covers PUT, lengthens the lease, adds the missing rule `orders`, and gives `bodyless` the default
-/// filter.
+/// Covers PUT, lengthens the lease, adds the missing rule `orders`, and gives `bodyless` the
+/// default filter.
 async fn fix_configurations(envoy: &mut Envoy, bodyless: &mut Envoy) {
     reconfigure(envoy, |plugin| {
         deep_merge(
@@ -648,7 +649,8 @@ async fn cause_internal_error_and_crash(evicting: &Envoy, full: &Envoy) {
     let _ = send_once(full.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
 }
 
-/// Exercises `REDIS_ALERTS`, `LOST_WRITE_ALERTS` and `LOST_RECORD_ALERTS`, on the same Envoy, Redis and Prometheus.
+/// Exercises `REDIS_ALERTS`, `LOST_WRITE_ALERTS` and `LOST_RECORD_ALERTS`, on the same Envoy, Redis
+/// and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_alerts_fire_are_diagnosed_and_clear() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
@@ -737,7 +739,8 @@ async fn pay_while_redis_pauses_and_may_evict(envoy: &Envoy, redis: &Redis) {
     let pauses = async {
         loop {
             redis.ask(&["CLIENT", "PAUSE", "200"]).await;
-            // Redis answers when the pause is over. A command that sat through two pauses could time out.
+            // Redis answers when the pause is over. A command that sat through two pauses could
+            // time out.
             redis.ask(&["PING"]).await;
         }
     };

@@ -137,7 +137,8 @@ async fn wait_until_sidecar_closes_idle_streams(service: &StoreService, sidecar:
     );
 }
 
-/// Sends new keys from several clients before, during and after `event`. Each must get 200 and its replay, and run once.
+/// Sends new keys from several clients before, during and after `event`. Each must get 200 and its
+/// replay, and run once.
 async fn under_load(envoy: &Envoy, fake_service: &FakeService, event: impl Future<Output = ()>) {
     let (keys, is_over) = (RefCell::new(Vec::new()), Cell::new(false));
     let client = async |_| {

@@ -1,4 +1,5 @@
-//! `idempotency serve-store`, alone and behind Envoy. Its own crate tests the bounds and the scripts.
+//! `idempotency serve-store`, alone and behind Envoy. Its own crate tests the bounds and the
+//! scripts.
 
 mod envoy;
 mod postgres;

@@ -1,4 +1,5 @@
-//! `serve-store --store postgres://…`: the tables, the rights, the password and TLS. It is ready when the database has taken a write.
+//! `serve-store --store postgres://…`: the tables, the rights, the password and TLS. It is ready
+//! when the database has taken a write.
 
 use std::process::Command;
 

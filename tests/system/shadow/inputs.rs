@@ -269,8 +269,8 @@ fn a_wrong_address_is_refused_without_its_password() {
     }
 }
 
-/// The metrics after `requests` with responses of `bytes` in `seconds`, under the default quotas and
-/// TTL of `init --envoy`, with a Redis of `store_mebibytes`.
+/// The metrics after `requests` with responses of `bytes` in `seconds`, under the default quotas
+/// and TTL of `init --envoy`, with a Redis of `store_mebibytes`.
 fn after_traffic(requests: u64, bytes: u64, seconds: u64, store_mebibytes: u64) -> String {
     const TTL_SECONDS: u64 = 86_400;
 

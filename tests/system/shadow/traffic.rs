@@ -69,8 +69,8 @@ impl EnvoyWithService {
             Traffic::ClicksTwice => return self.click_twice().await,
             Traffic::GivesUp => vec![self.give_up(|request| request).await],
             Traffic::GivesUpWithTrailers => {
-                // In shadow mode, a length would let the service begin before the client has written
-                // its trailer, which the client's reset then discards.
+                // In shadow mode, a length would let the service begin before the client has
+                // written its trailer, which the client's reset then discards.
                 let with_trailer =
                     |request: Request| request.no_content_length().trailer("x-checksum", "1");
                 vec![self.give_up(with_trailer).await]

@@ -1,7 +1,7 @@
 //! A user of 0.8.0's `protect.sh` moves to `idempotency protect`, as the manual says.
 //!
-//! `guide-0.8.0/` is that user's folder once the rule is enforced: the files of that release's guide, and the
-//! `protected.yaml` that its command made of them.
+//! `guide-0.8.0/` is that user's folder once the rule is enforced: the files of that release's
+//! guide, and the `protected.yaml` that its command made of them.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,7 +1,9 @@
-//! Clients pay through two Envoys on Redis while an operator edits, restarts, rolls back and upgrades.
+//! Clients pay through two Envoys on Redis while an operator edits, restarts, rolls back and
+//! upgrades.
 //!
-//! `TRANSITIONS_SEED` chooses the order, and `TRANSITIONS_MINUTES` adds rounds for that long. The run
-//! begins with a file of 0.6.0, which loads today's module unless `TRANSITIONS_OLD_MODULE` names another.
+//! `TRANSITIONS_SEED` chooses the order, and `TRANSITIONS_MINUTES` adds rounds for that long. The
+//! run begins with a file of 0.6.0, which loads today's module unless `TRANSITIONS_OLD_MODULE`
+//! names another.
 //!
 //! Each step delivers a configuration to both Envoys. At the end, `audit.rs` judges all that the
 //! clients and the services have seen. The other test files here are about draining and updating an

@@ -277,7 +277,8 @@ impl Proxy {
         (response.status == 200).then(|| response.text())
     }
 
-    /// Parses a configuration, and gives its listeners and its admin interface the ports of this Envoy.
+    /// Parses a configuration, and gives its listeners and its admin interface the ports of this
+    /// Envoy.
     fn load(&mut self, file: &str) {
         self.bootstrap = parse_yaml(file);
         if !self.has_admin_socket() {

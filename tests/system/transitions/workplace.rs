@@ -127,7 +127,8 @@ impl Workplace {
         self.generate(rules, &[&["--into=envoy.yaml"], flags].concat())
     }
 
-    /// Writes `protected.yaml` with `envoy-snippet`, for Wasm and this Redis unless `flags` name a module.
+    /// Writes `protected.yaml` with `envoy-snippet`, for Wasm and this Redis unless `flags` name a
+    /// module.
     pub fn generate(&self, rules: &str, flags: &[&str]) -> Prepared {
         self.folder.put("idempotency.yaml", rules);
 

@@ -88,8 +88,8 @@ async fn a_run_stops_if_a_malformed_key_runs_twice() {
 async fn a_run_stops_if_one_request_runs_twice() {
     let service = Service::start(command).await;
 
-    // `/doubling` runs a request twice if its key is missing or too long, or if it is bob's. Those two
-    // executions follow the two of `retry` and `new-key`.
+    // `/doubling` runs a request twice if its key is missing or too long, or if it is bob's. Those
+    // two executions follow the two of `retry` and `new-key`.
     for (check, skip) in [
         ("missing-key", "--skip=malformed-key"),
         ("malformed-key", "--skip=missing-key"),
@@ -155,8 +155,8 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     let service = Service::start(command).await;
 
     // This path runs each retry again, and answers 409. Three executions precede the retries: those
-    // of `retry`, `new-key` and the hang-up. Without the counter, three retries are sent. With it, the
-    // run stops after the first.
+    // of `retry`, `new-key` and the hang-up. Without the counter, three retries are sent. With it,
+    // the run stops after the first.
     hang_up(&service, "/slow-conflicting", &[], "fail", "got 409")
         .await
         .ended(exit::FINDINGS, 6);
@@ -224,8 +224,8 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
 async fn only_the_counter_shows_that_a_retry_with_a_502_ran() {
     let service = Service::start(command).await;
 
-    // This path runs each retry again, and answers 502. Three executions precede the retries. Without
-    // the counter, three retries are sent. With it, the run stops after the first.
+    // This path runs each retry again, and answers 502. Three executions precede the retries.
+    // Without the counter, three retries are sent. With it, the run stops after the first.
     hang_up(&service, "/slow-broken", &[], "not-testable", "got 502")
         .await
         .ended(0, 6);

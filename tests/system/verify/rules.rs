@@ -123,8 +123,8 @@ async fn verify_uses_the_rules_key_format_and_replay_header_and_fails_on_a_devia
         &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string(),
     );
 
-    // The replies go to the first request, its retry, a new key, and the first key with another body.
-    // The last reply is wrong: this rule ignores the body, so it would not report a mismatch.
+    // The replies go to the first request, its retry, a new key, and the first key with another
+    // body. The last reply is wrong: this rule ignores the body, so it would not report a mismatch.
     let mismatch = Reply::status(422).header("x-idempotency-refusal", "mismatch");
     let replies = vec![
         Reply::ok("a"),

@@ -57,7 +57,8 @@ fn a_client_cannot_set_the_mark_or_the_control_header_where_routes_name_rules() 
 }
 
 /// The headers of a refusal by an inner filter, which is a second filter behind the service. It
-/// refuses the key `another` with 504 after a timeout, and sets the mark because it releases that key.
+/// refuses the key `another` with 504 after a timeout, and sets the mark because it releases that
+/// key.
 fn headers_of_an_inner_refusal() -> [(&'static str, String); 3] {
     let detached =
         json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": "release"});

@@ -212,7 +212,8 @@ fn a_replay_that_the_host_refuses_in_part_is_broken_off() {
     }
 }
 
-/// Asserts that the retry's stream is closed without a whole response when the call `refused` fails.
+/// Asserts that the retry's stream is closed without a whole response when the call `refused`
+/// fails.
 fn assert_replay_is_broken_off(refused: Call, adds_trailers: bool) {
     let mut proxy = after_call(json!({}), json!({}), b"paid");
     proxy.host().chain.adds_trailers = adds_trailers;

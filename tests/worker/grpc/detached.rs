@@ -110,7 +110,8 @@ impl DetachedWorker {
         format!("{} {source}", response.grpc_status().expect("a status"))
     }
 
-    /// Sends a retry. Returns what the first client got, what the retry gets, and how often the call was sent.
+    /// Sends a retry. Returns what the first client got, what the retry gets, and how often the
+    /// call was sent.
     fn then_retry(&mut self, first: StreamId) -> String {
         let retry = self.call();
         format!(
@@ -256,8 +257,8 @@ fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
     }
 }
 
-/// `no healthy upstream` would release the key if it came from Envoy. Envoy's own errors have neither
-/// a body nor trailers, so these responses are not Envoy's.
+/// `no healthy upstream` would release the key if it came from Envoy. Envoy's own errors have
+/// neither a body nor trailers, so these responses are not Envoy's.
 #[test]
 fn envoys_words_in_a_longer_response_free_nothing() {
     let head = trailers_only("14", "no healthy upstream");
@@ -458,10 +459,10 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
     let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
     let (free, failed) = ("first: 14 passed on, retry: held, sent: 2", "first: 14 passed on, retry: 9 failed, sent: 1");
 
-    // Each response says `no healthy upstream`. That releases the key only if another Envoy made it,
-    // which shows in the order of the headers: `server: envoy` comes before the service time that
-    // our router appends. The execution listener overwrites `server`, and reports the original value
-    // in `SERVER`.
+    // Each response says `no healthy upstream`. That releases the key only if another Envoy made
+    // it, which shows in the order of the headers: `server: envoy` comes before the service time
+    // that our router appends. The execution listener overwrites `server`, and reports the original
+    // value in `SERVER`.
     for (kind, lines, expected) in [
         // The listener adds `server`, or replaces that of the service.
         (Kind::Listener, &[time, details, attempts, server][..], failed),

@@ -58,7 +58,8 @@ fn by_value() -> Value {
     json!({"fingerprint": {"body": {"as": "value"}}})
 }
 
-/// Sends the calls in turn, with and without a body reader. The service runs only those that are expected to be new.
+/// Sends the calls in turn, with and without a body reader. The service runs only those that are
+/// expected to be new.
 #[track_caller]
 fn assert_verdicts(rule: Value, calls: &[(Request, &str)]) -> [Proxy; 2] {
     let mut proxies = proxies(rule);
@@ -393,7 +394,8 @@ fn a_number_in_one_field_hides_no_key_in_another_or_the_same() {
             (keyless([number, number, &field(4, "k")].concat()), SAME),
             // No other source has a key.
             (keyless(number), INVALID),
-            // The header says `l`, and the filter still finds the conflicting `m` beside the number.
+            // The header says `l`, and the filter still finds the conflicting `m` beside the
+            // number.
             (
                 Request::grpc("l", [number, &field(3, "m")].concat()),
                 INVALID,
@@ -492,8 +494,8 @@ fn what_is_no_protobuf_is_compared_by_its_bytes_and_counted() {
     }
 }
 
-/// `include` and `exclude` select parts of a JSON body. They don't apply to protobuf, so a change in
-/// either field makes another request.
+/// `include` and `exclude` select parts of a JSON body. They don't apply to protobuf, so a change
+/// in either field makes another request.
 #[test]
 fn pointers_leave_nothing_out_of_a_message() {
     for selection in ["include", "exclude"] {

@@ -250,14 +250,14 @@ fn through(outer: &mut Proxy, inner: &mut Proxy, call: &Request) -> String {
 
 #[test]
 fn an_outer_hop_does_not_take_an_inner_refusal_for_the_answer_of_the_service() {
-    // The service's status 5 (not found) is replayed, and 13 fails the key. `retained` counts the keys
-    // that the outer hop fails because the inner one reported a failure.
+    // The service's status 5 (not found) is replayed, and 13 fails the key. `retained` counts the
+    // keys that the outer hop fails because the inner one reported a failure.
     for (code, outcome, retained) in [(5, "replayed 200", 0), (13, "200 failed", 1)] {
         let [mut outer, mut inner] = [(); 2].map(|()| with_rule(json!({"grpc": "protect"})));
         let call = Request::grpc("k", "pay");
 
-        // The call is already running behind the inner hop, which refuses the duplicate that the outer
-        // one forwards. The outer hop then releases its own claim.
+        // The call is already running behind the inner hop, which refuses the duplicate that the
+        // outer one forwards. The outer hop then releases its own claim.
         let id = inner.send(&call);
         assert_eq!(through(&mut outer, &mut inner, &call), "200 in-flight");
 

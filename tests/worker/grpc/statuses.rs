@@ -395,7 +395,8 @@ fn a_client_that_cancels_before_the_status_leaves_the_outcome_unknown() {
 
 #[test]
 fn the_status_waits_for_the_record_and_no_message_does() {
-    // Before the record is stored, the client has nothing, or the message of an unfinished response.
+    // Before the record is stored, the client has nothing, or the message of an unfinished
+    // response.
     let is_whole = false;
     for (form, expected) in [
         (TrailersOnly, None),

@@ -1,6 +1,6 @@
-//! Tries every way in which a few messages to Redis can be delayed or lose their replies. The danger
-//! is a claim or a renewal that Redis applies after its release: it would block the key although no
-//! request is running.
+//! Tries every way in which a few messages to Redis can be delayed or lose their replies. The
+//! danger is a claim or a renewal that Redis applies after its release: it would block the key
+//! although no request is running.
 //!
 //! Each run has two workers and a fake Redis. The first worker gets a payment, and the second gets
 //! two retries. A mishap is a message to Redis that is delayed or loses its replies. A careless
@@ -284,7 +284,8 @@ fn run_all(mishaps: u8, is_careless: bool) -> Result<u32, String> {
 
 #[test]
 fn late_messages_neither_block_a_key_nor_run_it_twice() {
-    // A run has one mishap. Two take half a minute in all, so only a raised `MODEL_RUNS` asks for them.
+    // A run has one mishap. Two take half a minute in all, so only a raised `MODEL_RUNS` asks for
+    // them.
     let mishaps = if from_environment("MODEL_RUNS", RUNS) > RUNS {
         2
     } else {

@@ -1,8 +1,8 @@
-//! Plays random sequences of requests, store operations and faults on the shipped worker, and checks
-//! the filter's guarantees after every step.
+//! Plays random sequences of requests, store operations and faults on the shipped worker, and
+//! checks the filter's guarantees after every step.
 //!
-//! `MODEL_SEED`, `MODEL_RUNS` and `MODEL_STEPS` change the budget. A failure prints the seed that repeats it and the shortest sequence
-//! of steps found that still fails.
+//! `MODEL_SEED`, `MODEL_RUNS` and `MODEL_STEPS` change the budget. A failure prints the seed that
+//! repeats it and the shortest sequence of steps found that still fails.
 //!
 //! A `World` holds simulated Envoys with their clients, a service and a store. It takes one `Step`
 //! at a time, and its oracle checks the guarantees. At the end, `settle` stops the faults and lets
@@ -93,7 +93,8 @@ fn run(seed: u64, steps: u64, mistake: Option<Mistake>) -> Result<(Tally, usize)
     }))
 }
 
-/// Converts a proxy or worker panic into a violation. It silences the panic, which shrinking repeats many times.
+/// Converts a proxy or worker panic into a violation. It silences the panic, which shrinking
+/// repeats many times.
 fn judge(act: impl FnOnce() -> Verdict) -> Verdict {
     thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
     static HOOK: Once = Once::new();

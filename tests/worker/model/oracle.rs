@@ -1,5 +1,5 @@
-//! Checks the guarantees using only client traffic, upstream executions and granted claims. It shares no decision logic with the
-//! product. All times are milliseconds on the store's clock.
+//! Checks the guarantees using only client traffic, upstream executions and granted claims. It
+//! shares no decision logic with the product. All times are milliseconds on the store's clock.
 //!
 //! The model tells the [`Oracle`] each event, and gets a [`Verdict`]. `id` numbers a request. `key`
 //! and `body` are small numbers that stand for its key and its body.
@@ -28,7 +28,8 @@ pub struct Rules {
 /// Which guarantee was broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Broken {
-    /// A key was executed again though its lease was kept, its record was not forgotten and no release was due.
+    /// A key was executed again though its lease was kept, its record was not forgotten and no
+    /// release was due.
     RanAgain,
     /// A request was forwarded that no claim protects.
     NoClaim,
@@ -343,8 +344,9 @@ impl Oracle {
         Ok(())
     }
 
-    /// Forbids a takeover, because the execution's worker is alive and hindered at most by a store outage. `is_written`
-    /// means that the store has been up long enough to renew the lease or write the result.
+    /// Forbids a takeover, because the execution's worker is alive and hindered at most by a store
+    /// outage. `is_written` means that the store has been up long enough to renew the lease or
+    /// write the result.
     pub fn cared_for(&mut self, id: u32, at: u64, is_written: bool) {
         let Rules {
             lock_ttl,

@@ -1,5 +1,5 @@
-//! Checks the guarantees in every state that a few requests with the same key can reach. A [`Budget`]
-//! limits how often each kind of fault may happen.
+//! Checks the guarantees in every state that a few requests with the same key can reach. A
+//! [`Budget`] limits how often each kind of fault may happen.
 //!
 //! Each request has its own worker, so the order of events across workers does not affect the
 //! state. Workers cannot be cloned or compared, so a state stores their event logs and rebuilds
@@ -139,8 +139,8 @@ struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Action {
     Start(u8),
-    /// The store applies the operation and replies at once. Other actions in between commute with it, and [`Action::Delay`]
-    /// covers the clock.
+    /// The store applies the operation and replies at once. Other actions in between commute with
+    /// it, and [`Action::Delay`] covers the clock.
     Serve(OpId),
     /// The operation is applied, but the worker sees an unavailable store.
     LoseReply(OpId),

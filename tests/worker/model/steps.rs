@@ -81,7 +81,8 @@ pub enum Move {
     Trailers,
     // The response breaks off.
     CutOff,
-    // Envoy's own reply, with these details. The request may have reached the upstream, or surely has not.
+    // Envoy's own reply, with these details. The request may have reached the upstream, or surely
+    // has not.
     Local(&'static str),
 }
 
@@ -211,7 +212,8 @@ impl World {
                 );
             }
 
-            // Where the store often fails, the upstream is slow: its leases have to be renewed meanwhile.
+            // Where the store often fails, the upstream is slow: its leases have to be renewed
+            // meanwhile.
             if !stream.is_executed
                 || stream.has_ended
                 || (self.settings.is_unsteady && !rng.one_in(8))

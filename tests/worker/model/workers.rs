@@ -208,7 +208,8 @@ impl World {
         (0..self.seats.len()).try_for_each(|_| self.end_worker(thread))
     }
 
-    /// The oldest replaced worker of a thread ends, once its streams have closed. Its callouts are cancelled.
+    /// The oldest replaced worker of a thread ends, once its streams have closed. Its callouts are
+    /// cancelled.
     pub fn end_worker(&mut self, thread: usize) -> Verdict {
         let mut replaced = self
             .seats
@@ -287,7 +288,8 @@ impl World {
         broken(Broken::LeftWaiting, why)
     }
 
-    /// Checks the gauge `outbox`. A worker takes off what another has spilled, so only an Envoy's sum is balanced.
+    /// Checks the gauge `outbox`. A worker takes off what another has spilled, so only an Envoy's
+    /// sum is balanced.
     pub fn is_drained(&mut self, envoy: usize) -> Verdict {
         let threads = self.threads_of(envoy);
         let seats = self

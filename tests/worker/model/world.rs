@@ -189,7 +189,8 @@ pub struct World {
     pub fails_next: BTreeMap<usize, bool>,
     /// For each Envoy, the time since which the store has replied promptly.
     pub calm_since: Vec<u64>,
-    /// For each Envoy, what its ended workers have left in the gauge `outbox`. A trap makes that unknown.
+    /// For each Envoy, what its ended workers have left in the gauge `outbox`. A trap makes that
+    /// unknown.
     pub left_in_outbox: Vec<Option<i64>>,
     /// The action that interrupts the next callback.
     meets: Option<(usize, Action)>,
@@ -472,7 +473,8 @@ impl World {
         }
     }
 
-    /// A whole response without a body, made by the upstream or in its place; or the execution listener's answer to a callout.
+    /// A whole response without a body, made by the upstream or in its place; or the execution
+    /// listener's answer to a callout.
     fn respond(
         &mut self,
         id: u32,

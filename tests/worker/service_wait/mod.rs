@@ -263,7 +263,8 @@ fn respond_timeout_counts_from_the_first_claim() {
     assert_eq!(proxy.retry("b"), "replayed 201 paid");
 }
 
-/// A request under `on_store_error: allow` whose first try has failed, and whose release is pending.
+/// A request under `on_store_error: allow` whose first try has failed, and whose release is
+/// pending.
 fn with_pending_release() -> (Proxy, ReferenceStore, StreamId) {
     let settings = configuration(Kind::Listener, &json!({"on_store_error": "allow"}));
     let mut proxy = Proxy::with_remote_store(&Memory::default(), &settings);

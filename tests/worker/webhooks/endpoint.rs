@@ -197,8 +197,8 @@ impl Endpoint {
         self.attempt(request, Handling::Answers(200))
     }
 
-    /// Delivers an event until the sender has a 2xx or gives up, and returns whether it has one. The handler accepts the event once
-    /// `troubles` are used up.
+    /// Delivers an event until the sender has a 2xx or gives up, and returns whether it has one.
+    /// The handler accepts the event once `troubles` are used up.
     pub fn deliver(&mut self, event: &str, troubles: &[Handling]) -> bool {
         let (start, runs) = (self.proxy.memory.now(), self.runs);
         // The first delivery is due at once, and each retry at its time in the sender's schedule.
@@ -224,7 +224,8 @@ impl Endpoint {
     /// Lets time pass while no request is open, without a tick for each second of it.
     pub fn idle(&mut self, time: Duration) {
         self.serve();
-        // A worker takes a time without its probes for an outage of Redis, so the last seconds have them.
+        // A worker takes a time without its probes for an outage of Redis, so the last seconds have
+        // them.
         let with_probes = time.min(5 * SECOND);
         self.proxy.memory.pass(time.saturating_sub(with_probes));
         self.proxy.pass(Duration::ZERO);

@@ -301,7 +301,8 @@ fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
     for (sender, store) in each_sender_and_store() {
         for handling in refusals.into_iter().chain([Handling::OutlastsTheSender]) {
             let mut endpoint = Endpoint::for_sender(sender, store);
-            // The forged call even has the genuine secret, so it has the same key as the real event.
+            // The forged call even has the genuine secret, so it has the same key as the real
+            // event.
             let made_up_attempt = 9;
             endpoint.attempt(&sender.delivery("e1", made_up_attempt), handling);
             let is_detached = endpoint.proxy.executions.is_empty();

@@ -9,8 +9,8 @@ const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-/// In `headers` and `body`, `EVENT` stands for the event's id, `ATTEMPT` for what is new in each delivery, and `SECRET` for
-/// what a forger lacks.
+/// In `headers` and `body`, `EVENT` stands for the event's id, `ATTEMPT` for what is new in each
+/// delivery, and `SECRET` for what a forger lacks.
 #[derive(Debug, Clone, Copy)]
 pub struct Sender {
     pub recipe: &'static str,
@@ -19,7 +19,8 @@ pub struct Sender {
     pub body: &'static str,
     /// How long the sender waits for a response.
     pub timeout: Duration,
-    /// Seconds from the first delivery to each retry. Of a long schedule, these are the first retries and the last.
+    /// Seconds from the first delivery to each retry. Of a long schedule, these are the first
+    /// retries and the last.
     pub retries: &'static [u64],
     /// Whether the sender retries after this status.
     pub is_retried: fn(u16) -> bool,

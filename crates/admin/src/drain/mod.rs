@@ -1,8 +1,8 @@
 //! Lets an Envoy's requests finish and be stored, before it stops.
 //!
-//! `envoy` sends each `call` to the admin interface. Before anything changes, `dump`, `plan`, `health`
-//! and `old_process` decide what is possible and safe. Then `wait` polls the `work` that still runs,
-//! and `outcomes` and `kept_open` tell what has happened meanwhile.
+//! `envoy` sends each `call` to the admin interface. Before anything changes, `dump`, `plan`,
+//! `health` and `old_process` decide what is possible and safe. Then `wait` polls the `work` that
+//! still runs, and `outcomes` and `kept_open` tell what has happened meanwhile.
 
 #![allow(clippy::disallowed_methods, reason = "a drain waits in real time")]
 

@@ -1,5 +1,5 @@
-//! Tells how long the old process of a hot restart may live. It ends when the new one stops, and the
-//! new one's statistics show its requests late, or never.
+//! Tells how long the old process of a hot restart may live. It ends when the new one stops, and
+//! the new one's statistics show its requests late, or never.
 
 use std::time::Duration;
 

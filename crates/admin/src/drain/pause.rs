@@ -11,8 +11,8 @@ pub struct Pause<'a> {
 }
 
 impl<'a> Pause<'a> {
-    /// Sets those of these keys that are not set, so that its end leaves another pause alone. If Envoy
-    /// refuses that, nothing is paused.
+    /// Sets those of these keys that are not set, so that its end leaves another pause alone. If
+    /// Envoy refuses that, nothing is paused.
     pub fn begin(envoy: &'a Envoy, keys: &[String]) -> Self {
         let mut keys = keys.to_vec();
         keys.retain(|key| matches!(envoy.runtime_value(key), Ok(None)));

@@ -74,7 +74,8 @@ impl Metrics {
         self.of_filter.get(&flat(name)).copied()
     }
 
-    /// The counters of the filter's crashes. If no plugin has the usual name, any may be the filter.
+    /// The counters of the filter's crashes. If no plugin has the usual name, any may be the
+    /// filter.
     pub fn crashes(&self) -> Vec<(&str, u64)> {
         let panics = self.get(CRASHES_OF_NATIVE);
         let is_ours = |name: &String| name.contains("idempotency");

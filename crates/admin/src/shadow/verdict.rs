@@ -57,7 +57,8 @@ impl Counted {
 }
 
 impl Report {
-    /// Judges each proxy by its own metrics, and by what it needs of a store together with the others.
+    /// Judges each proxy by its own metrics, and by what it needs of a store together with the
+    /// others.
     pub fn for_all(sources: &[Source], accepted: &Accepted) -> Vec<Self> {
         let all_metrics: Vec<_> = sources.iter().map(Source::read).collect();
         let readable = all_metrics.iter().flatten();

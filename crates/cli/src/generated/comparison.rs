@@ -168,8 +168,8 @@ impl Comparison {
         }
     }
 
-    /// Adds the comparison with one more baseline. `explain` changes the findings that only this one
-    /// has.
+    /// Adds the comparison with one more baseline. `explain` changes the findings that only this
+    /// one has.
     pub fn add_further(
         &mut self,
         found: idempotency_lint::Comparison,

@@ -69,8 +69,8 @@ pub fn describe_password_flaw(file: &Path) -> Option<String> {
     ))
 }
 
-/// Says how to mend a password file that ends with a line break. Envoy sends the whole file, and has
-/// no setting to trim it.
+/// Says how to mend a password file that ends with a line break. Envoy sends the whole file, and
+/// has no setting to trim it.
 pub fn describe_line_break(file: &Path) -> Option<String> {
     if !limits::read(file).ok()?.ends_with(b"\n") {
         return None;

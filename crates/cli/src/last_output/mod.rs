@@ -39,7 +39,8 @@ pub struct LastOutput {
 }
 
 impl LastOutput {
-    /// Reads the output of the current folder. `missing` is the argument that the command line lacks.
+    /// Reads the output of the current folder. `missing` is the argument that the command line
+    /// lacks.
     pub fn in_this_folder(missing: &str, output: &Output) -> Result<Self, Failure> {
         let settings = File::read(&config_file::find(missing, output)?)?;
 
@@ -177,8 +178,8 @@ impl LastOutput {
     }
 }
 
-/// Returns the output that the settings have `named`. If an edit has changed or broken that name, the
-/// only output of these settings in their folder takes its place.
+/// Returns the output that the settings have `named`. If an edit has changed or broken that name,
+/// the only output of these settings in their folder takes its place.
 fn locate(settings: &File, named: Option<PathBuf>) -> Result<Option<PathBuf>, Failure> {
     if named.as_deref().is_some_and(has_content) {
         return Ok(named);
@@ -198,7 +199,8 @@ fn locate(settings: &File, named: Option<PathBuf>) -> Result<Option<PathBuf>, Fa
     }
 }
 
-/// The name of the user's bootstrap, if it has changed. It may be absent: the commands don't need it.
+/// The name of the user's bootstrap, if it has changed. It may be absent: the commands don't need
+/// it.
 fn edited_bootstrap(notes: &Notes, path: &Path) -> Option<String> {
     let bootstrap = File::read(path).ok()?;
 

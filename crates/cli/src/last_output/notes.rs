@@ -86,8 +86,8 @@ impl Notes {
         lines.join("\n")
     }
 
-    /// The folder to which the paths of `store` are relative, for one who has only the `output`. That
-    /// is where the settings are, or for a copy on another machine, the folder of the copy.
+    /// The folder to which the paths of `store` are relative, for one who has only the `output`.
+    /// That is where the settings are, or for a copy on another machine, the folder of the copy.
     pub fn folder(&self, output: &File) -> PathBuf {
         let neighbour = output.beside(&self.source);
         let neighbour = neighbour.as_deref().unwrap_or(output.name.as_ref());

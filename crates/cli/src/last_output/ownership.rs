@@ -18,7 +18,8 @@ pub struct SharedOutput {
 }
 
 impl SharedOutput {
-    /// `None` if `output` was written from `settings`, or from a file that is gone, as after a rename.
+    /// `None` if `output` was written from `settings`, or from a file that is gone, as after a
+    /// rename.
     pub fn find(settings: &Path, output: &File, notes: Option<&Notes>) -> Option<Self> {
         let source = match notes {
             Some(notes) => notes.source.clone(),

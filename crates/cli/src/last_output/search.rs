@@ -1,5 +1,5 @@
-//! Finds the outputs of a file of settings that doesn't name them: after `envoy.output` has changed,
-//! or while the file can't be read.
+//! Finds the outputs of a file of settings that doesn't name them: after `envoy.output` has
+//! changed, or while the file can't be read.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -31,8 +31,8 @@ enum Secret {
     Variable(String),
 }
 
-/// Returns the settings for the store of `file`, or `None` if that is the embedded one. `flags` name
-/// no store, and replace the file's login and TLS files.
+/// Returns the settings for the store of `file`, or `None` if that is the embedded one. `flags`
+/// name no store, and replace the file's login and TLS files.
 pub fn settings(file: &ConfigFile, flags: &StoreOptions) -> Result<Option<Settings>, Failure> {
     // A file of rules has no store of its own, and may not load without one.
     let redis = match Loaded::new(&file.file, &file.plugin) {

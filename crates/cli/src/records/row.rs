@@ -127,7 +127,8 @@ pub fn cells<'a>(line: &'a str, key_prefix: &'a str) -> impl Iterator<Item = &'a
 }
 
 impl Candidate {
-    /// Reads a key, the `instance` of a refusal, or a record ID, even a short ID that lacks a digit.
+    /// Reads a key, the `instance` of a refusal, or a record ID, even a short ID that lacks a
+    /// digit.
     fn read(cell: &str, key_prefix: &str) -> Option<Self> {
         let behind_prefix = cell
             .strip_prefix(key_prefix)

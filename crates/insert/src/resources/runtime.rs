@@ -117,7 +117,8 @@ fn add_layer(root: &mut Part) -> Result<(), EditError> {
     Ok(())
 }
 
-/// Puts an admin layer last, where it overrides the others. Returns `false` if there is one already.
+/// Puts an admin layer last, where it overrides the others. Returns `false` if there is one
+/// already.
 pub fn add_admin_layer(root: &mut Part) -> Result<bool, EditError> {
     let Some(runtime) = root.get_mut(RUNTIME) else {
         root.set(

@@ -122,7 +122,8 @@ fn a_route_that_falls_back_loses_the_retry_of_a_reset_over_http2_as_under_an_inl
     );
 }
 
-/// A shop whose first route takes only PUT, behind a script that makes a POST of it and keeps the route.
+/// A shop whose first route takes only PUT, behind a script that makes a POST of it and keeps the
+/// route.
 fn with_method_override() -> Value {
     let mut bootstrap = shop(&json!({}), &http1());
     let by_method = json!([{"name": ":method", "string_match": {"exact": "PUT"}}]);

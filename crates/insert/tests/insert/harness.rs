@@ -120,7 +120,8 @@ pub fn detached() -> Value {
     json!({"execution": "detached", "execute_timeout": "60s"})
 }
 
-/// The connection manager of the listener for clients, which is the first, or of the execution listener.
+/// The connection manager of the listener for clients, which is the first, or of the execution
+/// listener.
 pub fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
     &mut bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
 }

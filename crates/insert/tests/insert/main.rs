@@ -1,4 +1,5 @@
-//! What `insert` does to the routes of a user's bootstrap. The tests of the CLI run the results in Envoy.
+//! What `insert` does to the routes of a user's bootstrap. The tests of the CLI run the results in
+//! Envoy.
 
 #![allow(
     clippy::unwrap_used,

@@ -68,7 +68,8 @@ fn a_route_that_is_added_later_runs_inline_whatever_it_needs() {
 /// The context is what the listener for clients tells the execution listener about a request.
 #[test]
 fn a_client_must_not_be_able_to_send_the_context() {
-    // The edit removes the first filter, with which `insert` keeps a client from sending the context.
+    // The edit removes the first filter, with which `insert` keeps a client from sending the
+    // context.
     let errors = errors_after(|bootstrap| {
         manager(bootstrap, FOR_CLIENTS)["http_filters"]
             .as_array_mut()

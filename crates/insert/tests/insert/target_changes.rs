@@ -1,5 +1,5 @@
-//! A filter in front of ours may rewrite a path to `/payments/` after Envoy has chosen the route. So
-//! `insert` must treat every route as covered, even the one for `/checkout` in these tests.
+//! A filter in front of ours may rewrite a path to `/payments/` after Envoy has chosen the route.
+//! So `insert` must treat every route as covered, even the one for `/checkout` in these tests.
 
 use idempotency_insert::Error;
 use serde_json::{Value, json};

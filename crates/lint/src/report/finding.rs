@@ -34,11 +34,12 @@ pub struct Finding {
     /// The cluster that the message names, if nothing else tells the findings with this code apart.
     #[serde(skip)]
     pub cluster: Option<String>,
-    /// The code under which version 0.8.0 reports this warning. Allowances for that one cover it too.
+    /// The code under which version 0.8.0 reports this warning. Allowances for that one cover it
+    /// too.
     #[serde(skip)]
     pub legacy_code: Option<Code>,
-    /// What only `validate --against` appends to `advice`. A command that generates a file writes it
-    /// despite a warning, so its user has nothing to accept.
+    /// What only `validate --against` appends to `advice`. A command that generates a file writes
+    /// it despite a warning, so its user has nothing to accept.
     #[serde(skip)]
     pub(crate) validate_advice: &'static str,
     /// The beginning of `message`, which says what is wrong.

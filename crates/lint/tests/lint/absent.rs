@@ -37,7 +37,8 @@ fn patched(others: &str) -> String {
 /// The finding for a route that serves every host.
 const ANY: &[&str] = &["warning/rule-hosts has no hostnames"];
 
-/// The resources of both meshes, with a route without `hostnames` and a rule for `pay.example` only.
+/// The resources of both meshes, with a route without `hostnames` and a rule for `pay.example`
+/// only.
 fn with_rule_for_one_host() -> [String; 2] {
     [
         envoy_gateway(),

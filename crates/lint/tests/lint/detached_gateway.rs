@@ -1,4 +1,5 @@
-//! Builds the resources with which a gateway detaches `/pay`, in the shape that the chart gives them.
+//! Builds the resources with which a gateway detaches `/pay`, in the shape that the chart gives
+//! them.
 //!
 //! A table is the name of one of the gateway's route tables. Its execution listener is a copy of
 //! that in `envoy/detached.yaml`, with the retry guard, and gets the table from the control plane.
@@ -43,7 +44,8 @@ pub fn istio(tables: &[&str]) -> String {
         + &resource("EnvoyFilter", "e", &spec)
 }
 
-/// The policies and the `EnvoyProxy` of the Gateway `eg`, with an execution listener for each table.
+/// The policies and the `EnvoyProxy` of the Gateway `eg`, with an execution listener for each
+/// table.
 pub fn envoy_gateway(tables: &[&str]) -> String {
     let listeners = tables.iter().enumerate();
     let listeners: Vec<_> = listeners

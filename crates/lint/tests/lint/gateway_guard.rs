@@ -249,8 +249,8 @@ fn on_envoy_gateway_a_patch_of_a_cluster_counts_by_its_field() {
         );
         let files = gateway.clone() + &pay("retry: {}");
 
-        // Once the files have a patch, `validate` also warns that none sets the failure policy. It does
-        // so for the filter and for the body reader.
+        // Once the files have a patch, `validate` also warns that none sets the failure policy. It
+        // does so for the filter and for the body reader.
         let findings = [findings, &["warning/failure-policy"; 2]].concat();
         cases.add(
             files + &resource("EnvoyPatchPolicy", "own", &patch),

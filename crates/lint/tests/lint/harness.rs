@@ -23,7 +23,8 @@ pub struct Check {
 /// The result of a run.
 #[derive(Debug)]
 pub struct Checked {
-    /// As the command's exit code: 0 if the files pass, 1 if they don't, and 2 if they can't be read.
+    /// As the command's exit code: 0 if the files pass, 1 if they don't, and 2 if they can't be
+    /// read.
     pub code: i32,
     pub out: String,
 }
@@ -78,7 +79,8 @@ impl Check {
     }
 
     fn run_with(self, print: fn(&Validation) -> String) -> Checked {
-        // The shipped files name their xDS files from there. All tests share the directory, so none may change it.
+        // The shipped files name their xDS files from there. All tests share the directory, so none
+        // may change it.
         static ENTER_ROOT: Once = Once::new();
         ENTER_ROOT.call_once(|| std::env::set_current_dir(project("")).unwrap());
         let (code, out) = match validate(&self.options) {

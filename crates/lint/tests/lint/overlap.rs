@@ -1,4 +1,5 @@
-//! A mistake on a route is an error if a rule covers the route, a warning if one may, and otherwise no finding.
+//! A mistake on a route is an error if a rule covers the route, a warning if one may, and otherwise
+//! no finding.
 //!
 //! The usual mistake is a retry after a 5xx. A rule covers POST and PATCH, and every spelling of
 //! its path, such as `/REST/` or `//rest`. Findings of `scope-forgeable` are ignored.

@@ -1,4 +1,5 @@
-//! `validate` knows the body reader in every kind of file, and finds what would keep it from handing over a body.
+//! `validate` knows the body reader in every kind of file, and finds what would keep it from
+//! handing over a body.
 //!
 //! The reader is a second instance of the module, configured by `READER`. It stands in front of a
 //! filter with `body_from: reader`, such as `FILTER`, where Envoy's
@@ -35,7 +36,8 @@ fn wasm(name: &str, configuration: &str) -> String {
     )
 }
 
-/// `envoy/embedded.yaml` with inline rules, `body_from: reader`, and these entries in front of the filter.
+/// `envoy/embedded.yaml` with inline rules, `body_from: reader`, and these entries in front of the
+/// filter.
 fn envoy(entries: &[&str]) -> String {
     let entries: String = entries
         .iter()
@@ -371,7 +373,8 @@ fn another_plugin_of_istio_matters_only_between_the_two_and_on_the_same_pods() {
             &["warning/reader-between priority: 3"],
         );
 
-        // Here both select `app: pay`. Each row has what the other plugin selects, and the findings.
+        // Here both select `app: pay`. Each row has what the other plugin selects, and the
+        // findings.
         let on_pay = pair(kind, &edit(PAY, "1", "5"), PAY);
         #[rustfmt::skip]
         let rows = [

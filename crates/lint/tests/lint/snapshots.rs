@@ -1,4 +1,5 @@
-//! Each folder of `snapshots/` has the files of one run, and beside them its whole output in `output.snap`.
+//! Each folder of `snapshots/` has the files of one run, and beside them its whole output in
+//! `output.snap`.
 //!
 //! A folder `old` in it goes to `--against`. `INSTA_UPDATE=always` writes the outputs anew.
 

@@ -1,4 +1,5 @@
-//! `validate` finds each thing that an operator must not forget, and nothing in the project's own files.
+//! `validate` finds each thing that an operator must not forget, and nothing in the project's own
+//! files.
 //!
 //! Most tests edit a file of `envoy/`. A file with only warnings passes.
 

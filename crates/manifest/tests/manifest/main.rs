@@ -1,6 +1,7 @@
 //! Files become trees that know their lines, or errors that name them.
 //!
-//! Each input has its expected output beside it, in `NAME.snap`. `INSTA_UPDATE=always` writes the outputs anew.
+//! Each input has its expected output beside it, in `NAME.snap`. `INSTA_UPDATE=always` writes the
+//! outputs anew.
 //!
 //! Files are numbered from 0 in the order of their names.
 
@@ -23,7 +24,8 @@ use idempotency_manifest::{File, Manifest, Set, Span, load};
 use testkit::manifests::{retrying_routes, wasm_plugin};
 use testkit::scratch::Scratch;
 
-/// Compares `output` with the snapshot beside `input`. File names in it are relative to their folder.
+/// Compares `output` with the snapshot beside `input`. File names in it are relative to their
+/// folder.
 fn assert_snapshot(input: &Path, output: &str) {
     let (folder, name) = (
         input.parent().unwrap(),

@@ -2,7 +2,8 @@
 //!
 //! While listeners are updated, an old one meets a new one. So an ID is a hash of all that the
 //! execution listener does with a request, and never a position: it reaches the same route, or
-//! none. A route's ID ends with a [checksum](super::id_checksum), by which `validate` notices edits.
+//! none. A route's ID ends with a [checksum](super::id_checksum), by which `validate` notices
+//! edits.
 
 use std::collections::BTreeMap;
 

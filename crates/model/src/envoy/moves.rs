@@ -12,8 +12,9 @@ pub enum MoveTo {
 }
 
 impl<'m> FilterPosition<'m> {
-    /// Adds to the `advice` to move a filter which other filters that passes, because each of them may
-    /// then get another request. An authentication whose rules no longer match lets everybody in.
+    /// Adds to the `advice` to move a filter which other filters that passes, because each of them
+    /// may then get another request. An authentication whose rules no longer match lets everybody
+    /// in.
     pub fn advise_move(self, advice: &str, moved: HttpFilter<'m>, to: MoveTo) -> String {
         let passed = self.passed_filters(moved, to);
         if passed.is_empty() {

@@ -23,7 +23,8 @@ pub enum HeaderOrigin<'m> {
         filter: &'m str,
         gap: Gap,
     },
-    /// This filter or setting fills it from another header of the client, so removing it doesn't help.
+    /// This filter or setting fills it from another header of the client, so removing it doesn't
+    /// help.
     Copied(&'m str),
     /// That is up to these filters, whose code or server the files don't show.
     Unseen(Vec<&'m str>),
@@ -166,8 +167,8 @@ impl<'m> PrecedingFilters<'m> {
                 .contains(&manager.client_certificate_details().value);
         }
 
-        // Behind a balancer with an internal address, all clients count as internal. And without the peer's
-        // address, Envoy believes an internal one in x-forwarded-for.
+        // Behind a balancer with an internal address, all clients count as internal. And without
+        // the peer's address, Envoy believes an internal one in x-forwarded-for.
         if self.is_internal_only(header) && !manager.has_internal_callers() {
             return true;
         }

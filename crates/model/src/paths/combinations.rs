@@ -303,7 +303,8 @@ fn advance_by_escape(patterns: &[Pattern<'_>], cursors: &[Cursor], escape: &[u8]
     without_repeats(advanced)
 }
 
-/// Drops a decoded cursor that is where its pattern's other one is, since it can match nothing more.
+/// Drops a decoded cursor that is where its pattern's other one is, since it can match nothing
+/// more.
 fn without_repeats(mut cursors: Vec<Cursor>) -> Vec<Cursor> {
     cursors.sort_unstable();
     cursors.dedup_by_key(|cursor| (cursor.index, cursor.progress));
@@ -323,8 +324,8 @@ fn matching_patterns(patterns: &[Pattern<'_>], cursors: &[Cursor]) -> Vec<(usize
         .collect()
 }
 
-/// Chooses the escapes to try while a regex can decode them: those of the characters that it may ask
-/// for, and those that another pattern expects next.
+/// Chooses the escapes to try while a regex can decode them: those of the characters that it may
+/// ask for, and those that another pattern expects next.
 fn next_escapes(patterns: &[Pattern<'_>], cursors: &[Cursor]) -> BTreeSet<Vec<u8>> {
     let mut characters = BTreeSet::new();
     let mut escapes = BTreeSet::new();

@@ -151,7 +151,8 @@ impl<'c> RulePaths<'c> {
         Self { sets, index }
     }
 
-    /// Makes up paths that a route of these hosts shares with a rule. `None` if that is too complex.
+    /// Makes up paths that a route of these hosts shares with a rule. `None` if that is too
+    /// complex.
     pub fn samples(&self, hosts: [&HostRoutes<'_>; 2]) -> Option<BTreeSet<String>> {
         let all_paths = PathSet::from_route(RoutePath::Any, false);
         let mut samples = BTreeSet::new();

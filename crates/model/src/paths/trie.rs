@@ -304,7 +304,8 @@ fn follow_edge(edge: u8, key: &[u8]) -> Option<&[u8]> {
         (AllHosts, AllHosts) => Some(rest),
         (AllHosts, _) | (_, AllHosts) => None,
 
-        // A wildcard in the key takes the edge, and may take more. That of a segment ends at a slash.
+        // A wildcard in the key takes the edge, and may take more. That of a segment ends at a
+        // slash.
         (Literal(b'/'), RestOfSegment) => None,
         (_, RestOfSegment) => Some(key),
         (_, RestOfPath) if rest.is_empty() => Some(key),

@@ -62,7 +62,8 @@ fn a_request_whose_configuration_ends_during_its_response_does_not_run_again() {
     let [old, new] = [(); 2].map(|()| Envoy::start("ends_in_response", DETACHED));
     old.response.replace(vec![Head, Body(vec![b"pa"])]);
 
-    // The request runs and gets half a response. Then its client leaves, and its configuration ends.
+    // The request runs and gets half a response. Then its client leaves, and its configuration
+    // ends.
     let http = old.post("a", "");
     http.send(&["1"]);
     http.run_until(|| old.runs.get() == 1);

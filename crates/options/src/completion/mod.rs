@@ -47,7 +47,8 @@ pub struct Completed {
 }
 
 impl Completed {
-    /// Gives a configuration that was complete as written the timeout for a database, if it has none.
+    /// Gives a configuration that was complete as written the timeout for a database, if it has
+    /// none.
     pub(crate) fn raise_timeout_for_database(&mut self, store: &Store) {
         if let Store::Database(_) = store
             && let Ok(mut top) = serde_json::from_str::<Object>(&self.json)

@@ -17,7 +17,8 @@ use crate::store::Store;
 
 const LINK_CLUSTER: &str = "redis-link";
 const SERVICE_CLUSTER: &str = "idempotency-store";
-/// It leaves time for the TLS handshake with a remote Redis, which the filter's own default doesn't.
+/// It leaves time for the TLS handshake with a remote Redis, which the filter's own default
+/// doesn't.
 const REDIS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The settings of `store.redis` that name a server, which is the job of `--store`.
 const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "gateway"];
@@ -94,8 +95,8 @@ pub fn server_setting(is_given: impl Fn(&str) -> bool) -> Option<&'static str> {
     SERVER_SETTINGS.into_iter().find(|name| is_given(name))
 }
 
-/// Makes the filter call the store service. Without `access`, that is the one inside `run`, to which
-/// the file's settings of a service don't apply.
+/// Makes the filter call the store service. Without `access`, that is the one inside `run`, to
+/// which the file's settings of a service don't apply.
 fn lead_to_service(settings: &mut Object, access: Option<ServiceAccess>) {
     let written = settings.get("service").and_then(Value::as_object);
     let mut service = access.and(written).cloned().unwrap_or_default();
@@ -132,9 +133,9 @@ fn add_quota(settings: &mut Object, name: &str, amount: u64, range: RangeInclusi
     }
 }
 
-/// Raises the timeout for `store`, both in the JSON `top` and in `config`, which was loaded from it.
-/// Does nothing if the file sets a timeout, or if a short `lock_ttl` or `wait_timeout` forbids even
-/// one second.
+/// Raises the timeout for `store`, both in the JSON `top` and in `config`, which was loaded from
+/// it. Does nothing if the file sets a timeout, or if a short `lock_ttl` or `wait_timeout` forbids
+/// even one second.
 pub fn raise_store_timeout(top: &mut Object, config: &mut Config, store: &Store) {
     let timeout = match store {
         Store::Database(_) => sql_store_timeout(config),

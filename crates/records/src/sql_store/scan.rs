@@ -13,10 +13,11 @@ use crate::{Error, clock};
 const PAGE_ROWS: usize = 2_000;
 /// A scan of this many rows is over too soon to matter, so it doesn't rest.
 const UNPACED_ROWS: u64 = 10_000;
-/// Even a quick page evicts the payments' rows from the database's cache, so it counts as this long.
+/// Even a quick page evicts the payments' rows from the database's cache, so it counts as this
+/// long.
 const MIN_PAGE_TIME: Duration = Duration::from_millis(21);
-/// Unlike Redis, a database serves payments during a step, and only shares its processors and disks.
-/// Counting a sixth of the step's time makes the rest four times as long as the step.
+/// Unlike Redis, a database serves payments during a step, and only shares its processors and
+/// disks. Counting a sixth of the step's time makes the rest four times as long as the step.
 const BUSY_DIVISOR: u32 = 6;
 
 pub struct RowScan {

@@ -33,7 +33,8 @@ use crate::watch::Watch;
 use crate::{envoy, envoy_binary, network};
 
 const TICK: Duration = Duration::from_millis(100);
-/// A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice.
+/// A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive
+/// twice.
 const REPEATED_SIGNAL: Duration = Duration::from_secs(1);
 /// Envoy writes out its access logs, and doesn't wait for requests.
 const ENVOY_STOP_PATIENCE: Duration = Duration::from_secs(10);

@@ -84,8 +84,8 @@ impl Postgres {
             .collect()
     }
 
-    /// What chooses the table of records, in one spelling and without the password. The user and the
-    /// options count too, because they can choose the schema.
+    /// What chooses the table of records, in one spelling and without the password. The user and
+    /// the options count too, because they can choose the schema.
     pub fn table_identity(&self) -> String {
         let addresses = self.config.get_hostaddrs().iter().map(ToString::to_string);
 

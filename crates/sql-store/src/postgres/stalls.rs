@@ -1,7 +1,7 @@
 //! Keeps stalled statements from using up the server's connections.
 //!
-//! A server process goes on waiting for a standby, a disk or a lock when its client has given up. So
-//! one more write after each timeout would add a process every few seconds.
+//! A server process goes on waiting for a standby, a disk or a lock when its client has given up.
+//! So one more write after each timeout would add a process every few seconds.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -20,8 +20,9 @@ const DELETE: &str = "DELETE FROM idempotency_v1.records WHERE ctid = ANY (ARRAY
     SELECT ctid FROM idempotency_v1.records WHERE expires BETWEEN $1 AND $2 ORDER BY expires LIMIT $3 FOR UPDATE SKIP LOCKED
 )) AND expires + 0 <= $2 RETURNING expires";
 
-/// How many transactions have begun since the oldest snapshot that keeps deleted rows. Every user may
-/// read these columns. Autovacuum, which keeps no rows, has no user, and a standby has no database.
+/// How many transactions have begun since the oldest snapshot that keeps deleted rows. Every user
+/// may read these columns. Autovacuum, which keeps no rows, has no user, and a standby has no
+/// database.
 const SNAPSHOT_AGE: &str = "SELECT greatest(0,
     (SELECT max(age(backend_xmin)) FROM pg_stat_activity
         WHERE usesysid IS NOT NULL AND (datname IS NULL OR datname = current_database())),
@@ -100,9 +101,9 @@ impl Sweeper {
 }
 
 impl Cursors {
-    /// Begins at the earliest row, unless a long transaction keeps the rows that earlier connections
-    /// have deleted. Reading those could exceed the timeout, on each new connection again. The rows
-    /// that are skipped in that case become leftovers.
+    /// Begins at the earliest row, unless a long transaction keeps the rows that earlier
+    /// connections have deleted. Reading those could exceed the timeout, on each new connection
+    /// again. The rows that are skipped in that case become leftovers.
     fn for_first_sweep(session: &Session, now: i64) -> Result<Self, Error> {
         if has_long_transaction(session)? {
             return Ok(Self::caught_up(now));

@@ -117,7 +117,8 @@ fn the_size_of_a_file_levels_off_under_steady_load() {
         sizes.push(database.file().metadata().unwrap().len());
     }
 
-    // A full file holds the responses of six rounds: 2 × 200 × (200 + 700 + 6,000) bytes, or 2.8 MB.
+    // A full file holds the responses of six rounds: 2 × 200 × (200 + 700 + 6,000) bytes, or 2.8
+    // MB.
     let (full, last) = (sizes[8], sizes[23]);
     assert!(full > 2_000_000 && last < full * 11 / 10, "{sizes:?}");
 }

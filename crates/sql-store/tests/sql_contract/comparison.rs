@@ -1,4 +1,5 @@
-//! Random commands of four filters get the same bytes from a database as from the scripts in a real Redis.
+//! Random commands of four filters get the same bytes from a database as from the scripts in a real
+//! Redis.
 //!
 //! A command's words are `EVALSHA`, the script's digest, 1, the key, a nonce, a deadline, and the
 //! script's arguments. A reply's are the nonce, the time, and the result. Redis reads the
@@ -121,8 +122,8 @@ impl<'a> Twins<'a> {
         replies
     }
 
-    /// The command as Redis gets it. A database sends at most `MAX_PIECE_BYTES` of a response in one
-    /// reply, so Redis is asked for no more than that.
+    /// The command as Redis gets it. A database sends at most `MAX_PIECE_BYTES` of a response in
+    /// one reply, so Redis is asked for no more than that.
     fn for_redis(&self, words: &Words) -> Words {
         let mut changed = words.clone();
         changed[DIGEST] = self.digests[&*words[DIGEST]].clone().into();
@@ -286,7 +287,8 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
             }
         }
 
-        // Each delayed command of this or an earlier step arrives now with a chance of one in three.
+        // Each delayed command of this or an earlier step arrives now with a chance of one in
+        // three.
         commands.extend(delayed.extract_if(.., |_| one_in(&mut rng, 3)));
 
         // One claim in fifty comes from a release with another version of fingerprints.

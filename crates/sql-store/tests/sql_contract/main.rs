@@ -1,4 +1,5 @@
-//! The engine on both databases: the store contract, Redis's replies, races, faults, bounds and what releases have stored.
+//! The engine on both databases: the store contract, Redis's replies, races, faults, bounds and
+//! what releases have stored.
 
 #![allow(
     clippy::disallowed_names,

@@ -149,8 +149,8 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
     }
 }
 
-/// The service checks the prefix of `KEYS[1]` only. So each key that a script uses must be that one,
-/// or begin with it.
+/// The service checks the prefix of `KEYS[1]` only. So each key that a script uses must be that
+/// one, or begin with it.
 #[test]
 fn no_script_takes_a_key_from_its_arguments() {
     for (name, source) in scripts() {

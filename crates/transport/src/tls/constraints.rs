@@ -1,4 +1,5 @@
-//! Checks a common name against the name constraints of a chain. webpki checks only alternative names.
+//! Checks a common name against the name constraints of a chain. webpki checks only alternative
+//! names.
 
 use std::net::IpAddr;
 
@@ -56,7 +57,8 @@ fn permits(constraints: &NameConstraints, matches: impl Fn(&GeneralName) -> Opti
     results.is_empty() || results.contains(&true)
 }
 
-/// Returns whether `host` is in a domain. With a leading dot, the domain covers only its subdomains.
+/// Returns whether `host` is in a domain. With a leading dot, the domain covers only its
+/// subdomains.
 fn matches_name(base: &GeneralName, host: &str) -> Option<bool> {
     let GeneralName::DnsName(domain) = base else {
         return None;

@@ -7,9 +7,9 @@ use crate::evidence::ResultSource;
 use crate::exchange::{Exchange, Response, Step};
 use crate::outcome::{Outcome, Verdict};
 
-/// Sends a changed request with the original request's key, and expects a refusal. `control` is the same
-/// change with a new key, and shows whether the refusal is about the key. `cause` is the likely
-/// cause if the request is not refused.
+/// Sends a changed request with the original request's key, and expects a refusal. `control` is the
+/// same change with a new key, and shows whether the refusal is about the key. `cause` is the
+/// likely cause if the request is not refused.
 pub async fn mismatch(
     session: &mut Session,
     baseline: &Baseline,

@@ -202,7 +202,8 @@ async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
 }
 
 /// The first request is answered at once, and each later one after 2 s. So the execution is too
-/// short for a duplicate to overlap it or for a client to hang up during it, even on a busy machine.
+/// short for a duplicate to overlap it or for a client to hang up during it, even on a busy
+/// machine.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_race_without_overlap_and_a_late_hang_up_are_not_testable() {
     let service = Service::start(in_process).await;

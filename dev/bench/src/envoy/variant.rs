@@ -159,7 +159,8 @@ impl Variant {
         }
     }
 
-    /// Returns a copy behind the matcher of `envoy-snippet --skip-uncovered` for the prefix `/other`.
+    /// Returns a copy behind the matcher of `envoy-snippet --skip-uncovered` for the prefix
+    /// `/other`.
     pub fn matched(&self, name: &'static str) -> Self {
         Self {
             name,

@@ -8,8 +8,8 @@ use testkit::{Client, Request, all_at_once};
 use super::Shot;
 use crate::{Fallible, RUNTIME, wait};
 
-/// Sends `rate` requests per second for `time`, and waits for their responses. Latency counts from the scheduled time,
-/// so it includes the wait for a free connection.
+/// Sends `rate` requests per second for `time`, and waits for their responses. Latency counts from
+/// the scheduled time, so it includes the wait for a free connection.
 pub fn shoot(
     clients: &mut Vec<Client>,
     time: Duration,

@@ -1,5 +1,5 @@
-//! Compares the CPU cost of fingerprinting bodies by value and by bytes, for first executions with 1 MiB of JSON, form or
-//! multipart data.
+//! Compares the CPU cost of fingerprinting bodies by value and by bytes, for first executions with
+//! 1 MiB of JSON, form or multipart data.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! Counts the core's instructions with callgrind, independent of machine load. The counts come from a native build, so
-//! they are only a proxy for those of Wasm.
+//! Counts the core's instructions with callgrind, independent of machine load. The counts come from
+//! a native build, so they are only a proxy for those of Wasm.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! Envoy's processor time for each kind of request, as a multiple of the same work without the filter: in Wasm and natively. `OLD=FILE`
-//! measures an earlier Wasm module beside them.
+//! Envoy's processor time for each kind of request, as a multiple of the same work without the
+//! filter: in Wasm and natively. `OLD=FILE` measures an earlier Wasm module beside them.
 
 use serde_json::{Value, json};
 

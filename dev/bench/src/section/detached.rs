@@ -48,7 +48,8 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     )
 }
 
-/// The multiple that a direct execution would have in Wasm if it added only what a callout and a local reply cost any filter.
+/// The multiple that a direct execution would have in Wasm if it added only what a callout and a
+/// local reply cost any filter.
 fn floor(measured: &Measured) -> Value {
     let callout = measured.added_cpu("filter_that_calls");
     let times = 1.0
@@ -60,7 +61,8 @@ fn floor(measured: &Measured) -> Value {
     json!({"callout_cpu_us": round(callout, 1), "times": round(times, 2)})
 }
 
-/// The multiples that `detached` would have if it added only what the execution listener costs Envoy without any filter.
+/// The multiples that `detached` would have if it added only what the execution listener costs
+/// Envoy without any filter.
 fn floor_of_detached(measured: &Measured) -> Value {
     let pass = measured.added_cpu("two_passes");
     let [wasm, native] = ["inline", "native_inline"].map(|inline| {

@@ -1,4 +1,5 @@
-//! First executions with both builds and both stores, while one thing changes at a time: connections, bodies, workers, protocol.
+//! First executions with both builds and both stores, while one thing changes at a time:
+//! connections, bodies, workers, protocol.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! How the cost grows: with rules, with stored records, with keys in flight, with the size of the body.
+//! How the cost grows: with rules, with stored records, with keys in flight, with the size of the
+//! body.
 
 use std::fs;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! What the filter adds to Envoy's processor time for a first gRPC call, as a multiple of what it adds to an HTTP/2 request of the
-//! same size.
+//! What the filter adds to Envoy's processor time for a first gRPC call, as a multiple of what it
+//! adds to an HTTP/2 request of the same size.
 
 use serde_json::{Map, Value, json};
 
@@ -136,8 +136,8 @@ fn compare(measured: &Measured) -> Map<String, Value> {
     rows.into_iter().collect()
 }
 
-/// The ratio that the Wasm module would have if a call cost it no more than a request: what remains is the Lua filter behind it, and what
-/// trailers cost a filter that only reads.
+/// The ratio that the Wasm module would have if a call cost it no more than a request: what remains
+/// is the Lua filter behind it, and what trailers cost a filter that only reads.
 fn floor(measured: &Measured) -> Value {
     let more = |one, other| measured.added_cpu(one) - measured.added_cpu(other);
     let lua = more("grpc_first", "grpc_first_without_lua");

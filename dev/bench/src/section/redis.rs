@@ -1,4 +1,5 @@
-//! What a record costs Redis in each format: its memory, and the processor time of an execution beside that of its bare commands.
+//! What a record costs Redis in each format: its memory, and the processor time of an execution
+//! beside that of its bare commands.
 
 use std::fs;
 use std::path::PathBuf;
@@ -78,7 +79,8 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     Ok(json!({"settings": [measured.json()], "memory": memory, "redis_cpu": compare(&measured)}))
 }
 
-/// Writes a copy of the module that names other scripts: they run the commands of a claim and a completion, and decide nothing.
+/// Writes a copy of the module that names other scripts: they run the commands of a claim and a
+/// completion, and decide nothing.
 fn with_bare_commands(redis: &RedisServer) -> Fallible<PathBuf> {
     let mut module = fs::read(repository().join("dist/idempotency.wasm"))?;
     for (script, floor) in [

@@ -1,5 +1,6 @@
-//! The cost of a first execution at the usual size and at ten times that. The sizes can't take turns, so each cost is a multiple of
-//! Envoy's processor time without the filter under the same connections.
+//! The cost of a first execution at the usual size and at ten times that. The sizes can't take
+//! turns, so each cost is a multiple of Envoy's processor time without the filter under the same
+//! connections.
 
 use serde_json::{Value, json};
 
@@ -88,7 +89,8 @@ fn compare(usual: &Measured, tenfold: &Measured) -> Value {
     rows
 }
 
-/// The processor time of Envoy, of Redis and of both, as multiples of that of Envoy without the filter.
+/// The processor time of Envoy, of Redis and of both, as multiples of that of Envoy without the
+/// filter.
 fn multiples(measured: &Measured, build: &str) -> [(&'static str, f64); 3] {
     let cpu = |name| {
         measured

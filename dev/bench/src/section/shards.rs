@@ -1,5 +1,5 @@
-//! Measures how one hung shard of a Redis Cluster affects clients of the other two. The third shard also has clients, and is paused in
-//! every other turn.
+//! Measures how one hung shard of a Redis Cluster affects clients of the other two. The third shard
+//! also has clients, and is paused in every other turn.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Runs the usual requests through an instrumented native module, for `make native-profile`. The timings mean nothing.
+//! Runs the usual requests through an instrumented native module, for `make native-profile`. The
+//! timings mean nothing.
 
 use serde_json::{Value, json};
 

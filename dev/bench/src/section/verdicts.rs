@@ -1,4 +1,5 @@
-//! What `idempotency verify` says of the filter and of the peers, each with its defaults and the same request.
+//! What `idempotency verify` says of the filter and of the peers, each with its defaults and the
+//! same request.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

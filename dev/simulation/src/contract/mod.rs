@@ -1,4 +1,5 @@
-//! The store contract: the cases that every store must pass, and the operations that tests of stores are written in.
+//! The store contract: the cases that every store must pass, and the operations that tests of
+//! stores are written in.
 
 pub mod callers;
 pub mod operation;

@@ -112,7 +112,8 @@ impl Proxy {
         }
     }
 
-    /// Continues a resumed half. After [`Action::PauseAll`], the head goes on before the filter sees what waited behind it.
+    /// Continues a resumed half. After [`Action::PauseAll`], the head goes on before the filter
+    /// sees what waited behind it.
     fn resume(&mut self, id: StreamId, side: Direction) {
         let half = self.host().stream_mut(id).half(side);
         let has_body = std::mem::take(&mut half.has_unseen_body);

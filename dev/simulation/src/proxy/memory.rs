@@ -8,7 +8,8 @@ use idempotency::clock::Timestamp;
 
 use crate::fake_cas::FakeCas;
 
-/// What the workers of one Envoy process share: its shared data and its clock. Both outlive a worker.
+/// What the workers of one Envoy process share: its shared data and its clock. Both outlive a
+/// worker.
 #[derive(Clone)]
 pub struct Memory {
     pub(super) shared_data: FakeCas,

@@ -17,7 +17,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Builds alice's `POST /pay`, which is routed to the cluster `service`. Without a body, it ends at the headers.
+    /// Builds alice's `POST /pay`, which is routed to the cluster `service`. Without a body, it
+    /// ends at the headers.
     pub fn post(key: &str, body: impl AsRef<[u8]>) -> Self {
         let lines = [
             (":method", "POST"),

@@ -1,8 +1,10 @@
-//! Simulates one Envoy worker with the filter on a virtual clock. Any misuse of Envoy's API fails the test.
+//! Simulates one Envoy worker with the filter on a virtual clock. Any misuse of Envoy's API fails
+//! the test.
 //!
-//! A test sends requests, whole ([`Proxy::post`]) or in pieces ([`Proxy::begin`]), answers for the upstream
-//! ([`Proxy::respond`]), lets clients leave and time pass, and looks at what reached the upstream ([`Proxy::executions`]) and the
-//! clients ([`Proxy::received`]). `allow_on_headers_stop_iteration` is on, unless the filter has a body reader ([`Chain`]).
+//! A test sends requests, whole ([`Proxy::post`]) or in pieces ([`Proxy::begin`]), answers for the
+//! upstream ([`Proxy::respond`]), lets clients leave and time pass, and looks at what reached the
+//! upstream ([`Proxy::executions`]) and the clients ([`Proxy::received`]).
+//! `allow_on_headers_stop_iteration` is on, unless the filter has a body reader ([`Chain`]).
 
 mod host;
 mod iteration;
@@ -44,7 +46,8 @@ pub struct Proxy {
     pub memory: Memory,
     config: Config,
     last_stream: u64,
-    /// Streams whose request went on to the upstream, in that order. Detached ones are [`FakeHost::callouts`].
+    /// Streams whose request went on to the upstream, in that order. Detached ones are
+    /// [`FakeHost::callouts`].
     pub executions: Vec<StreamId>,
     /// The requests that the upstream received.
     pub forwarded: BTreeMap<StreamId, Message>,
@@ -227,8 +230,8 @@ impl Proxy {
         self.settle();
     }
 
-    /// Sends a response without a body. `made` holds `response.code_details` and the upstream attempt count, which identify its
-    /// source.
+    /// Sends a response without a body. `made` holds `response.code_details` and the upstream
+    /// attempt count, which identify its source.
     pub fn respond_as(&mut self, id: StreamId, made: (&str, Option<u64>), status: u16) {
         self.begin_response(id, made, status, &[], true);
         self.settle();
@@ -299,7 +302,8 @@ impl Proxy {
         request
     }
 
-    /// Simulates an internal redirect, which closes the stream without a response. Returns the request for the next pass.
+    /// Simulates an internal redirect, which closes the stream without a response. Returns the
+    /// request for the next pass.
     pub fn redirect(&mut self, id: StreamId) -> Request {
         self.cut_off(id, "internal_redirect", 0)
     }

@@ -10,21 +10,26 @@ use super::{FakeHost, Piece, Proxy};
 /// The id of the filter's queue for reports.
 pub(super) const REPORT_QUEUE: u32 = 7;
 
-/// How Envoy is set up for the filter to get bodies. It begins as the filter's `body_from` needs it.
+/// How Envoy is set up for the filter to get bodies. It begins as the filter's `body_from` needs
+/// it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Chain {
     pub has_reader: bool,
-    /// `allow_on_headers_stop_iteration` is missing, so Envoy buffers a held request without calling the filter.
+    /// `allow_on_headers_stop_iteration` is missing, so Envoy buffers a held request without
+    /// calling the filter.
     pub hides_held_body: bool,
     /// Reports stay in their queue, as they do until the end of Envoy's current event.
     pub delays_reports: bool,
-    /// The Lua filter that lets a gRPC replay have a body is behind the filter. It is there unless a test removes it.
+    /// The Lua filter that lets a gRPC replay have a body is behind the filter. It is there unless
+    /// a test removes it.
     pub has_lua: bool,
     /// A filter behind adds trailers to a reply that Lua has given a body.
     pub adds_trailers: bool,
-    /// A filter behind delays the body of a local reply. If the head is paused, Envoy ends the reply without it at the resume.
+    /// A filter behind delays the body of a local reply. If the head is paused, Envoy ends the
+    /// reply without it at the resume.
     pub delays_body: bool,
-    /// A filter in front has replaced a `content-type` of gRPC, so only Envoy takes requests for gRPC calls.
+    /// A filter in front has replaced a `content-type` of gRPC, so only Envoy takes requests for
+    /// gRPC calls.
     pub hides_grpc: bool,
     /// What `local_reply_config` makes of a local reply's status.
     pub mapped_status: Option<u16>,
@@ -87,7 +92,8 @@ impl ReaderHost for CurrentStream<'_> {
 }
 
 impl Proxy {
-    /// Passes a piece of a request to the reader, if there is one, and what that lets go to the filter.
+    /// Passes a piece of a request to the reader, if there is one, and what that lets go to the
+    /// filter.
     pub(super) fn receive_request(&mut self, id: StreamId, piece: Piece<'_>, end: bool) {
         if !self.host().chain.has_reader {
             return self.receive(id, Direction::Request, piece, end);

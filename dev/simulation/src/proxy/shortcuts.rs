@@ -7,7 +7,8 @@ use super::{Proxy, grpc_frame};
 use crate::reference::ReferenceStore;
 
 impl Proxy {
-    /// Describes a request's state: `held`, `forwarded`, a refusal's status and type, or a response's status and body.
+    /// Describes a request's state: `held`, `forwarded`, a refusal's status and type, or a
+    /// response's status and body.
     pub fn outcome(&self, id: StreamId) -> String {
         let Some(response) = self.received.get(&id) else {
             return if self.executions.contains(&id) {

@@ -29,7 +29,8 @@ pub(super) struct Half {
     pub has_unseen_body: bool,
     /// The latest body callback followed such a pause, and so had Envoy's own buffer.
     pub is_in_own_buffer: bool,
-    /// Envoy's buffer grows beyond its limit, because of [`Action::PauseStreaming`](idempotency::worker::host::Action::PauseStreaming).
+    /// Envoy's buffer grows beyond its limit, because of
+    /// [`Action::PauseStreaming`](idempotency::worker::host::Action::PauseStreaming).
     pub has_watermark: bool,
     /// The bytes in front of those that the latest body callback had.
     pub hidden_bytes: usize,
@@ -40,7 +41,8 @@ pub(super) struct Half {
 }
 
 impl Half {
-    /// Envoy before 1.37.6 and 1.38.4 loses data if a partly buffered body resumes before its end (envoy#46842).
+    /// Envoy before 1.37.6 and 1.38.4 loses data if a partly buffered body resumes before its end
+    /// (envoy#46842).
     pub fn is_held_in_part(&self) -> bool {
         self.is_held && !self.is_paused_whole && !self.body.is_empty() && !self.has_ended
     }

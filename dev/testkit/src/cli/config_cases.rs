@@ -1,4 +1,5 @@
-//! Plugin configurations, each with what the loader must say of it. They are in `tests/config/*.txt`:
+//! Plugin configurations, each with what the loader must say of it. They are in
+//! `tests/config/*.txt`:
 //!
 //! ```text
 //! What the cases of this file are about.

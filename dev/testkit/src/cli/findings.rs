@@ -12,7 +12,8 @@ pub trait Validator {
     fn validate_separately(files: &[String], allow: &str) -> String;
 }
 
-/// Files, each with all of its findings as `SEVERITY/CODE TEXT`. TEXT is on the finding's line, or in its message or advice.
+/// Files, each with all of its findings as `SEVERITY/CODE TEXT`. TEXT is on the finding's line, or
+/// in its message or advice.
 pub struct Cases<V>(Vec<(String, Vec<&'static str>)>, PhantomData<V>);
 
 impl<V> Default for Cases<V> {

@@ -1,4 +1,5 @@
-//! gRPC on top of the HTTP/2 client and the recording upstream: framed messages, statuses, and the details of refusals.
+//! gRPC on top of the HTTP/2 client and the recording upstream: framed messages, statuses, and the
+//! details of refusals.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -102,7 +103,8 @@ impl Response {
         messages
     }
 
-    /// The status, and the reason of the `ErrorInfo` in its details, which names the problem of a refusal.
+    /// The status, and the reason of the `ErrorInfo` in its details, which names the problem of a
+    /// refusal.
     pub fn grpc_kind(&self) -> (Option<u32>, Option<String>) {
         let reason = self.trailer("grpc-status-details-bin").and_then(|details| {
             let status = Status::decode(STANDARD_NO_PAD.decode(details).ok()?.as_slice()).ok()?;

@@ -1,5 +1,5 @@
-//! Raw HTTP/1.1 for the client and the raw upstream. It writes exact bytes and reads headers unaltered and in
-//! order.
+//! Raw HTTP/1.1 for the client and the raw upstream. It writes exact bytes and reads headers
+//! unaltered and in order.
 
 use std::net::SocketAddr;
 

@@ -14,7 +14,8 @@ use super::message::{ClientError, Framing, HeaderLine, Request, Response};
 
 const WINDOW: u32 = 16 * 1024 * 1024;
 
-/// One connection; `send` may run several times at once on it. It closes after its last clone and stream.
+/// One connection; `send` may run several times at once on it. It closes after its last clone and
+/// stream.
 #[derive(Clone)]
 pub struct H2 {
     sender: SendRequest<Bytes>,
@@ -51,7 +52,8 @@ impl H2 {
         }
     }
 
-    /// Sends the request's head only; `held` keeps the stream open even if there is no body to follow.
+    /// Sends the request's head only; `held` keeps the stream open even if there is no body to
+    /// follow.
     pub async fn open(&self, request: &Request, held: bool) -> Result<H2Stream> {
         let mut head = http::Request::builder()
             .method(request.method.as_bytes())

@@ -174,8 +174,8 @@ pub async fn send_once(
         .await
 }
 
-/// Sends all requests at the same time, each on a connection of its own that is open before the first is sent.
-/// The answers come back in the order of the requests.
+/// Sends all requests at the same time, each on a connection of its own that is open before the
+/// first is sent. The answers come back in the order of the requests.
 pub async fn burst(
     addr: SocketAddr,
     protocol: Protocol,

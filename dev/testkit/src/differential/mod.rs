@@ -1,8 +1,8 @@
 //! Sends the same requests to a bootstrap before and after `--into`, and compares all that they do.
 //!
-//! Each case in [`case::FOLDER`] has a listener of its own, and so has each of some random combinations.
-//! `MEANING_SEED=7` draws other combinations, and `MEANING_CASES=lua` takes only the cases with that
-//! text in their name.
+//! Each case in [`case::FOLDER`] has a listener of its own, and so has each of some random
+//! combinations. `MEANING_SEED=7` draws other combinations, and `MEANING_CASES=lua` takes only the
+//! cases with that text in their name.
 
 pub mod case;
 mod client;

@@ -1,4 +1,5 @@
-//! Reads the spans that Envoy has sent to the collector, in Zipkin's JSON or OpenTelemetry's protobuf.
+//! Reads the spans that Envoy has sent to the collector, in Zipkin's JSON or OpenTelemetry's
+//! protobuf.
 
 use std::collections::BTreeMap;
 

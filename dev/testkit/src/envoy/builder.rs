@@ -18,8 +18,9 @@ impl Envoy {
         Builder::new()
     }
 
-    /// Runs a whole bootstrap, such as one of the shipped files, in the project's folder. Its listener `ingress` is the main
-    /// one. Options about listeners, filters and clusters have no effect.
+    /// Runs a whole bootstrap, such as one of the shipped files, in the project's folder. Its
+    /// listener `ingress` is the main one. Options about listeners, filters and clusters have no
+    /// effect.
     pub fn shipped(mut bootstrap: Value) -> Builder {
         const CONFIG: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0/typed_config/config";
         const CAPABILITIES: &str = "capability_restriction_config";
@@ -220,19 +221,22 @@ impl Builder {
         }]}))
     }
 
-    /// Envoy's `--component-log-level`, `info` for both builds of the filter by default; other components log warnings.
+    /// Envoy's `--component-log-level`, `info` for both builds of the filter by default; other
+    /// components log warnings.
     pub fn component_log_level(mut self, levels: &str) -> Builder {
         self.component_log_level = levels.to_owned();
         self
     }
 
-    /// Sets the drain time (1 s by default), after which a replaced listener closes its connections.
+    /// Sets the drain time (1 s by default), after which a replaced listener closes its
+    /// connections.
     pub fn drain_time_s(mut self, seconds: u32) -> Builder {
         self.drain_time_s = seconds;
         self
     }
 
-    /// Sets the main port and a shipped configuration's admin port; 0 picks a free one. Panics if `main` is taken.
+    /// Sets the main port and a shipped configuration's admin port; 0 picks a free one. Panics if
+    /// `main` is taken.
     pub fn ports(mut self, main: u16, admin: u16) -> Builder {
         self.ports = [main, admin];
         self

@@ -84,11 +84,13 @@ pub struct FilterSpec {
     pub plugin_as_struct: bool,
     pub plugin_name: Option<String>,
     pub root_id: String,
-    /// Default: the filter's name. Filters with the same id, module and VM configuration share a VM on each worker.
+    /// Default: the filter's name. Filters with the same id, module and VM configuration share a VM
+    /// on each worker.
     pub vm_id: Option<String>,
     pub wasm: Wasm,
     pub headers_stop_iteration: bool,
-    /// A listener puts the reader right in front of the filter, sets `body_from`, and leaves out `allow_on_headers_stop_iteration`.
+    /// A listener puts the reader right in front of the filter, sets `body_from`, and leaves out
+    /// `allow_on_headers_stop_iteration`.
     pub body_way: BodyWay,
     /// Environment of the VM. The first filter of a VM decides.
     pub vm_env: BTreeMap<String, String>,
@@ -195,7 +197,8 @@ pub struct ListenerSpec {
     pub name: String,
     pub filter: Option<FilterSpec>,
     pub filters_before: Vec<Value>,
-    /// Puts the Lua filter that the Wasm module needs for gRPC right behind the filter. The native module gets none.
+    /// Puts the Lua filter that the Wasm module needs for gRPC right behind the filter. The native
+    /// module gets none.
     pub grpc_lua: bool,
     pub filters_after: Vec<Value>,
     pub routes: Vec<Value>,

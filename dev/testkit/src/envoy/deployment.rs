@@ -1,4 +1,5 @@
-//! A deployment with each kind of store: one Envoy with the embedded store, or two Envoys on one Redis.
+//! A deployment with each kind of store: one Envoy with the embedded store, or two Envoys on one
+//! Redis.
 
 use std::net::SocketAddr;
 
@@ -116,7 +117,8 @@ impl Deployment {
         .await;
     }
 
-    /// Waits until no request is in flight and no write is pending, and checks that no internal error occurred.
+    /// Waits until no request is in flight and no write is pending, and checks that no internal
+    /// error occurred.
     pub async fn settled(&self) {
         for envoy in &self.envoys {
             envoy.settled().await;
@@ -219,7 +221,8 @@ pub async fn retry_until(
     (decided, refused)
 }
 
-/// A request whose first execution the service has begun, and holds. Later executions are answered at once.
+/// A request whose first execution the service has begun, and holds. Later executions are answered
+/// at once.
 pub struct HeldRequest {
     pub key: String,
     pub request: Request,

@@ -46,7 +46,8 @@ pub fn execution_cluster() -> Value {
     parse_yaml(&Execution::default().cluster().to_string())
 }
 
-/// Inserts `filters` between the outcome-reporting filter and the router. Access logging is off because tests read the log.
+/// Inserts `filters` between the outcome-reporting filter and the router. Access logging is off
+/// because tests read the log.
 pub fn execution_listener(routes: &[Value], filters: Value) -> Value {
     let mut listener = parse_yaml(&Execution::default().to_string());
     let manager = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];

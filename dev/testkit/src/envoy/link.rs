@@ -38,8 +38,8 @@ impl Pace {
     };
 }
 
-/// Adds the link to an Envoy: a listener and two clusters. `patch` changes parts of it by name: `proxy`, `link_cluster`,
-/// `redis_cluster`; and `settings`, those of `redis_proxy`.
+/// Adds the link to an Envoy: a listener and two clusters. `patch` changes parts of it by name:
+/// `proxy`, `link_cluster`, `redis_cluster`; and `settings`, those of `redis_proxy`.
 pub fn with_link(builder: Builder, redis: SocketAddr, patch: &Value) -> Builder {
     with_changed_link(builder, redis, |name, part| {
         if let Some(change) = patch.get(name) {

@@ -1,4 +1,5 @@
-//! Converts an Envoy configuration from the Wasm module to the native one, so that every test, demo and shipped file runs on both.
+//! Converts an Envoy configuration from the Wasm module to the native one, so that every test, demo
+//! and shipped file runs on both.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -34,8 +35,8 @@ pub fn folder() -> PathBuf {
     FOLDER.clone()
 }
 
-/// Converts a bootstrap, a listener or a cluster. `redis`: the URL of the Redis at the end of the link. `socket`: where the execution
-/// listener listens.
+/// Converts a bootstrap, a listener or a cluster. `redis`: the URL of the Redis at the end of the
+/// link. `socket`: where the execution listener listens.
 pub fn convert(part: &mut Value, redis: Option<&str>, socket: &Path) {
     let address = ExecutionAddress::Pipe(Scalar::from_path(socket));
     let listener = parse_yaml(

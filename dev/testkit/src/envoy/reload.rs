@@ -9,8 +9,9 @@ use crate::client::ClientError;
 use crate::wait::{PATIENCE, poll_until};
 
 impl Envoy {
-    /// Pushes the main listener with another plugin configuration. Once this returns, new connections get it on every
-    /// worker; old ones keep the old one until the drain time is over. `Err`: Envoy refused it, and why.
+    /// Pushes the main listener with another plugin configuration. Once this returns, new
+    /// connections get it on every worker; old ones keep the old one until the drain time is over.
+    /// `Err`: Envoy refused it, and why.
     pub async fn reload_listener(&mut self, plugin: Value) -> Result<(), String> {
         self.reload(|main| main.filter_mut().plugin = plugin).await
     }
@@ -112,8 +113,8 @@ pub(super) struct ListenerStats {
 }
 
 impl ListenerStats {
-    /// Returns whether the update was rejected, or `None` while it is pending. An accepted update completes once
-    /// `on_workers` workers have the listener.
+    /// Returns whether the update was rejected, or `None` while it is pending. An accepted update
+    /// completes once `on_workers` workers have the listener.
     pub(super) fn settled_after(&self, before: &ListenerStats, on_workers: usize) -> Option<bool> {
         if self.refused > before.refused {
             return Some(true);

@@ -1,6 +1,8 @@
-//! A user's bootstrap whose routes retry in each way that Envoy has, and what must hold for it after `envoy-snippet --into`.
+//! A user's bootstrap whose routes retry in each way that Envoy has, and what must hold for it
+//! after `envoy-snippet --into`.
 //!
-//! A path is `/RULE/ROUTE/BEHAVIOUR`: it chooses the rule, the way of retrying, and what the service does.
+//! A path is `/RULE/ROUTE/BEHAVIOUR`: it chooses the rule, the way of retrying, and what the
+//! service does.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -333,7 +335,8 @@ impl RetryingShop {
     async fn assert_a_reset_before_an_ejection_is_retained(&self, envoy: &Envoy, rule: &str) {
         let path = format!("/{rule}/ejected/resets");
 
-        // Envoy draws the pause before a retry. In rare cases it ends before the ejection, and the guard answers 502.
+        // Envoy draws the pause before a retry. In rare cases it ends before the ejection, and the
+        // guard answers 502.
         let ([first, retry], runs) = self.pay_twice(envoy, &path).await;
         assert_eq!(
             (matches!(first, 502 | 503), retry, runs),

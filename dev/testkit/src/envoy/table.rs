@@ -8,7 +8,8 @@ use crate::{
     new_payment, poll_until, refusal, send_once,
 };
 
-/// The table's minutes as seconds: three rules for the paths of the rows that wait for them. They are JSON and YAML.
+/// The table's minutes as seconds: three rules for the paths of the rows that wait for them. They
+/// are JSON and YAML.
 pub const SHORT_TIMES: [&str; 3] = [
     r#"{ "name": "waits", "match": { "path": { "prefix": "/waits" } }, "wait_timeout": "1s", "wait_for_service": "500ms" }"#,
     r#"{ "name": "hangs", "match": { "path": { "prefix": "/hangs" } }, "execute_timeout": "1s", "respond_timeout": "500ms" }"#,

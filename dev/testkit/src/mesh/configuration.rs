@@ -102,7 +102,8 @@ impl Configuration {
             .expect("HTTP")["typed_config"]
     }
 
-    /// Stands for the pod's DNS and volumes. A cluster gets the endpoints of the Service that it names, so Envoy looks up nothing.
+    /// Stands for the pod's DNS and volumes. A cluster gets the endpoints of the Service that it
+    /// names, so Envoy looks up nothing.
     pub(super) fn resolve_names(&mut self, kubernetes: &Cluster) {
         for cluster in &mut self.clusters {
             let Some(address) = cluster.pointer(

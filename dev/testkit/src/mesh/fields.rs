@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Returns `object`, which may be absent. Panics if it has a field that is not in `names`, a list with spaces.
+/// Returns `object`, which may be absent. Panics if it has a field that is not in `names`, a list
+/// with spaces.
 #[track_caller]
 pub fn known<'a>(object: &'a Value, names: &str) -> &'a Value {
     assert!(

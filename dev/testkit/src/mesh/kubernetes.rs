@@ -1,4 +1,5 @@
-//! A Kubernetes cluster as a control plane sees it: resources, the endpoints of Services, and a registry of images.
+//! A Kubernetes cluster as a control plane sees it: resources, the endpoints of Services, and a
+//! registry of images.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

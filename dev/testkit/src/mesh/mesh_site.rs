@@ -1,4 +1,5 @@
-//! A payment service in a modelled mesh, and what must hold there whichever resources add the filter.
+//! A payment service in a modelled mesh, and what must hold there whichever resources add the
+//! filter.
 
 use std::cell::Cell;
 
@@ -89,8 +90,9 @@ impl Site {
         Proxy::start(&self.cluster, mesh::translate(&self.cluster, workload)).await
     }
 
-    /// A payment runs once and is replayed, another body of its length is a mismatch, and a revoked grant ends the replays.
-    /// The large one is above the buffers and windows that a control plane sets by itself.
+    /// A payment runs once and is replayed, another body of its length is a mismatch, and a revoked
+    /// grant ends the replays. The large one is above the buffers and windows that a control plane
+    /// sets by itself.
     pub async fn assert_protects(&self, pod: &Proxy) {
         for (protocol, length) in Protocol::BOTH
             .into_iter()
@@ -186,7 +188,8 @@ impl Site {
         }
     }
 
-    /// Clients pay and retry on these pods during `disturbance`, and a while after it. Each payment must succeed and run once.
+    /// Clients pay and retry on these pods during `disturbance`, and a while after it. Each payment
+    /// must succeed and run once.
     pub async fn under_load(&self, pods: &[&Proxy], disturbance: impl Future<Output = ()>) {
         let is_over = Cell::new(false);
         let client = async |number: usize| {
@@ -214,7 +217,8 @@ impl Site {
         tokio::join!(all_at_once((0..CLIENTS).map(client)), disturb);
     }
 
-    /// Stops `old` as a rollout does. New connections still reach it for a while, and a payment that it has begun must finish.
+    /// Stops `old` as a rollout does. New connections still reach it for a while, and a payment
+    /// that it has begun must finish.
     pub async fn roll_out(&self, old: Proxy, other: &Proxy) {
         let running = self.running(&old).await;
         self.under_load(&[&old, other], old.drain()).await;

@@ -1,7 +1,8 @@
 //! A model of Istio and Envoy Gateway: from resources and a workload to a running, plain Envoy.
 //!
-//! It follows the table in `docs/dev/control-planes.md`, whose rows the comments name in brackets, and it knows nothing of the filter.
-//! What a control plane would ignore is ignored. A kind, a field or a value that the model doesn't know is a panic.
+//! It follows the table in `docs/dev/control-planes.md`, whose rows the comments name in brackets,
+//! and it knows nothing of the filter. What a control plane would ignore is ignored. A kind, a
+//! field or a value that the model doesn't know is a panic.
 
 mod configuration;
 mod envoy_gateway;

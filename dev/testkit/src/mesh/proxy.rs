@@ -155,7 +155,8 @@ fn publish_endpoints(folder: &Path, host: &str, pods: &[SocketAddr]) -> Value {
     publish(folder, host, &resource)
 }
 
-/// Returns the source that leads to the resource. Envoy watches for a file that is moved into place.
+/// Returns the source that leads to the resource. Envoy watches for a file that is moved into
+/// place.
 fn publish(folder: &Path, name: &str, resource: &Value) -> Value {
     let (draft, file) = (
         folder.join("draft"),

@@ -24,7 +24,8 @@ pub struct Workload {
     pub role: Role,
     /// For Envoy Gateway, that of the Gateway.
     pub namespace: String,
-    /// The name of a gateway's Gateway, or of the Service behind a sidecar or a waypoint, in that namespace.
+    /// The name of a gateway's Gateway, or of the Service behind a sidecar or a waypoint, in that
+    /// namespace.
     pub serves: String,
     pub labels: Value,
     pub annotations: Value,

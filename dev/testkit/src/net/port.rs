@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// A port reserved until drop. The socket is bound but never listens, so connections are refused until a server listens on
-/// the port with SO_REUSEADDR or SO_REUSEPORT, as all test servers do.
+/// A port reserved until drop. The socket is bound but never listens, so connections are refused
+/// until a server listens on the port with SO_REUSEADDR or SO_REUSEPORT, as all test servers do.
 pub struct Port(TcpSocket);
 
 impl Port {

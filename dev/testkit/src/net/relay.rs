@@ -89,7 +89,8 @@ impl Relay {
         self.server.addr
     }
 
-    /// Closes all current and new connections. Nothing that is sent afterwards gets through, in either direction.
+    /// Closes all current and new connections. Nothing that is sent afterwards gets through, in
+    /// either direction.
     pub fn cut(&self) {
         self.road.send_replace(Road::Cut);
     }
@@ -99,7 +100,8 @@ impl Relay {
         self.road.send_replace(Road::To(target));
     }
 
-    /// Forwards new connections to `target`, and leaves the open ones alone, as a Kubernetes Service or a DNS name does.
+    /// Forwards new connections to `target`, and leaves the open ones alone, as a Kubernetes
+    /// Service or a DNS name does.
     pub fn follow(&self, target: SocketAddr) {
         self.road.send_if_modified(|road| {
             *road = Road::To(target);
@@ -112,8 +114,8 @@ impl Relay {
         self.road.send_replace(Road::Mute(target));
     }
 
-    /// Stalls the currently open connections for `time` and returns their count. Delayed data still arrives if its sender has
-    /// disconnected.
+    /// Stalls the currently open connections for `time` and returns their count. Delayed data still
+    /// arrives if its sender has disconnected.
     pub fn delay(&self, time: Duration) -> usize {
         let mut connections = self.connections.lock().unwrap();
         connections.retain(|held_until| !held_until.is_closed());

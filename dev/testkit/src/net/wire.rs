@@ -1,4 +1,5 @@
-//! A network path with a bandwidth and a delay, which all its connections share. It can stall, and it loses nothing.
+//! A network path with a bandwidth and a delay, which all its connections share. It can stall, and
+//! it loses nothing.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +16,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Server;
 
-/// Connections take turns with packets of at most this much sending time, and of at most [`MAX_PACKET`] bytes.
+/// Connections take turns with packets of at most this much sending time, and of at most
+/// [`MAX_PACKET`] bytes.
 const TURN: Duration = Duration::from_millis(2);
 const MAX_PACKET: usize = 64 * 1024;
 /// Timers fire late. The path makes up for this much, or it would be slower than its [`Speed`].

@@ -2,7 +2,8 @@
 
 use idempotency::store::redis::compact::{MAGIC, TEXTS};
 
-/// Returns the compact record with the fields of a hash. Of two fields with one name, the later counts.
+/// Returns the compact record with the fields of a hash. Of two fields with one name, the later
+/// counts.
 pub fn encode(fields: &[(&str, Vec<u8>)]) -> Vec<u8> {
     let field = |name: &str| {
         fields

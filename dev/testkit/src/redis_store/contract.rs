@@ -1,4 +1,5 @@
-//! The one suite that every store has to pass, on virtual time: `virtual_time.lua` goes before each script.
+//! The one suite that every store has to pass, on virtual time: `virtual_time.lua` goes before each
+//! script.
 
 use std::time::Duration;
 

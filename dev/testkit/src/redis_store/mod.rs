@@ -7,7 +7,8 @@
 //! testkit::redis_fault_tests!(RedisServer::call, SCRIPTS);
 //! ```
 
-/// Lists the cases of a module, and exports the macro `$tests`, which declares a test for each of them.
+/// Lists the cases of a module, and exports the macro `$tests`, which declares a test for each of
+/// them.
 ///
 /// The cases are private, so the compiler reports one that the list lacks.
 macro_rules! cases {

@@ -1,4 +1,5 @@
-//! HTTP gateways in front of a Redis: Debian's Webdis, and a server that speaks the REST dialect of Upstash.
+//! HTTP gateways in front of a Redis: Debian's Webdis, and a server that speaks the REST dialect of
+//! Upstash.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -62,9 +63,10 @@ impl Webdis {
 
 pub const TOKEN: &str = "AXXXASQgN2Y5Zg==";
 
-/// A server that speaks the REST dialect as <https://upstash.com/docs/redis/features/restapi> says it: a bearer token;
-/// `POST /pipeline` with an array of commands; a command in the path with its last word as the body; answers in JSON,
-/// with `Upstash-Encoding: base64`, or with `Upstash-Response-Format: resp2`, but not both. Anything else is refused.
+/// A server that speaks the REST dialect as <https://upstash.com/docs/redis/features/restapi> says
+/// it: a bearer token; `POST /pipeline` with an array of commands; a command in the path with its
+/// last word as the body; answers in JSON, with `Upstash-Encoding: base64`, or with
+/// `Upstash-Response-Format: resp2`, but not both. Anything else is refused.
 pub struct Upstash(Server);
 
 impl Upstash {

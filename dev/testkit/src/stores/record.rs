@@ -131,7 +131,8 @@ impl RedisServer {
         })
     }
 
-    /// The fields of a record in either format; none if it is absent. A foreign string is the one field `string`.
+    /// The fields of a record in either format; none if it is absent. A foreign string is the one
+    /// field `string`.
     pub fn fields(&self, key: &str) -> BTreeMap<String, Vec<u8>> {
         match self.value(&["HGETALL", key]) {
             Err(error) if error.code() == Some("WRONGTYPE") => {

@@ -30,7 +30,8 @@ impl RedisCluster {
     pub async fn start(arguments: &[&str]) -> RedisCluster {
         let buses: Vec<Port> = (0..2 * SHARDS).map(|_| Port::new()).collect();
         let nodes = all_at_once(buses.iter().map(async |bus| {
-            // A dead shard fails only its own keys. The timeout must outlast stalls of a busy machine, or all nodes would look dead.
+            // A dead shard fails only its own keys. The timeout must outlast stalls of a busy
+            // machine, or all nodes would look dead.
             let bus = bus.number().to_string();
             let own = [
                 "--cluster-enabled",
@@ -152,7 +153,8 @@ impl RedisCluster {
         .await
     }
 
-    /// Starts migrating a slot. `from` replies ASK for missing keys, and `to` replies MOVED without ASKING.
+    /// Starts migrating a slot. `from` replies ASK for missing keys, and `to` replies MOVED without
+    /// ASKING.
     pub async fn begin_move(&self, slot: usize, from: usize, to: usize) {
         ok(
             &self.nodes[to],

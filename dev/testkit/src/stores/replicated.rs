@@ -1,4 +1,5 @@
-//! A primary whose replication a test can cut, and a failover that loses what the primary has acknowledged since.
+//! A primary whose replication a test can cut, and a failover that loses what the primary has
+//! acknowledged since.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -82,7 +83,8 @@ impl Replicated {
     }
 }
 
-/// A way to a server that is as slow as a distant network. Like a DNS name, it can change without closing a connection.
+/// A way to a server that is as slow as a distant network. Like a DNS name, it can change without
+/// closing a connection.
 pub struct Detour {
     server: Server,
     target: watch::Sender<SocketAddr>,
@@ -140,7 +142,8 @@ pub struct Losses {
 
 /// Cuts replication, pays through `envoy`, fails over, and retries every payment.
 ///
-/// `envoy` must keep its records in `redis`, and have a rule for every POST. A lease of a few seconds keeps the test short.
+/// `envoy` must keep its records in `redis`, and have a rule for every POST. A lease of a few
+/// seconds keeps the test short.
 pub async fn lose_writes_in_a_failover(
     redis: &mut Replicated,
     envoy: &Envoy,

@@ -1,4 +1,5 @@
-//! A stream to the store service, on which a test sends valid or invalid messages in place of a filter.
+//! A stream to the store service, on which a test sends valid or invalid messages in place of a
+//! filter.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -137,7 +137,8 @@ impl StoreService {
     }
 }
 
-/// The value of a series, named without `idempotency_store_`: `streams` or `commands_total{outcome="reply"}`.
+/// The value of a series, named without `idempotency_store_`: `streams` or
+/// `commands_total{outcome="reply"}`.
 pub async fn metric(admin: SocketAddr, series: &str) -> u64 {
     let text = send_once(admin, Protocol::Http1, &Request::get("/metrics"))
         .await

@@ -11,7 +11,8 @@
 //! | taken over, by count | the key has an interruption for each repeated run |
 //! | forgotten | embedded store only: its Envoy process ended |
 //!
-//! Under `on_abandoned: retain` there is no takeover, so on Redis nothing but a release licenses a second run.
+//! Under `on_abandoned: retain` there is no takeover, so on Redis nothing but a release licenses a
+//! second run.
 
 use std::collections::BTreeMap;
 
@@ -267,8 +268,8 @@ impl KeyAudit<'_> {
     }
 
     fn needs_a_licence(&mut self, before: &Execution, next: &Execution) {
-        // A run that began after its client disconnected was delayed in transit, so it may be the earlier
-        // one.
+        // A run that began after its client disconnected was delayed in transit, so it may be the
+        // earlier one.
         let late = self.left_at(next).filter(|at| *at < next.start);
         let swapped = || {
             self.licence(
@@ -445,11 +446,13 @@ impl KeyAudit<'_> {
                 .iter()
                 .any(|other_try| other_try.id != one.id && other_try.sent <= one.ended),
             (409, "response-not-kept") => self.key.executions.iter().any(|run| {
-                // If the client disconnects after the response's headers, only the status is stored.
+                // If the client disconnects after the response's headers, only the status is
+                // stored.
                 let has_left = self.key.tries.iter().any(|other_try| {
                     other_try.id == run.by && matches!(other_try.got, Got::HungUp)
                 });
-                // A crash between the outcome and the last part loses the response. After a failed write, small ones go in parts too.
+                // A crash between the outcome and the last part loses the response. After a failed
+                // write, small ones go in parts too.
                 let is_cut_off = self.history.store == Store::Redis
                     && !self.is_written(run)
                     && self.history.faults.iter().any(|incident| {
@@ -472,8 +475,8 @@ impl KeyAudit<'_> {
             (424, "abandoned") => self.key.rule.retains() && self.was_disturbed(begin, one.ended),
             (424, "failed") => match reason.as_deref() {
                 Some("status") => self.key.executions.iter().any(|run| run.status == 500),
-                // The upstream may close a connection just as Envoy picks it, and a removed listener aborts its
-                // detached executions.
+                // The upstream may close a connection just as Envoy picks it, and a removed
+                // listener aborts its detached executions.
                 Some("reset") => true,
                 Some("truncated") => broken() || unheard(),
                 Some("client_gone") => unheard(),

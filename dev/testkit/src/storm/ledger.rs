@@ -67,7 +67,8 @@ impl Ledger {
             .push(Happened { fault, from, until });
     }
 
-    /// Lets the latest trap at a response last until now. The upstream notes it before it sends that response.
+    /// Lets the latest trap at a response last until now. The upstream notes it before it sends
+    /// that response.
     pub fn trap_was_seen(&self) {
         let mut faults = self.faults.lock().unwrap();
         if let Some(trap) = faults

@@ -1,4 +1,5 @@
-//! The recording upstream: HTTP/1.1 and h2c on one port, every request recorded before it is answered.
+//! The recording upstream: HTTP/1.1 and h2c on one port, every request recorded before it is
+//! answered.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -246,7 +247,8 @@ impl Reply {
         self
     }
 
-    /// Adds a trailer and drops `content-length`. HTTP/1.1 requests need `te: trailers` (see `RawService`).
+    /// Adds a trailer and drops `content-length`. HTTP/1.1 requests need `te: trailers` (see
+    /// `RawService`).
     pub fn trailer(mut self, name: &str, value: impl AsRef<[u8]>) -> Reply {
         self.with_content_length = false;
         self.trailers

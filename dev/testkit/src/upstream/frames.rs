@@ -1,4 +1,5 @@
-//! A minimal HTTP/2 upstream that ignores headers and answers with raw frames. It is much faster than a full server.
+//! A minimal HTTP/2 upstream that ignores headers and answers with raw frames. It is much faster
+//! than a full server.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;

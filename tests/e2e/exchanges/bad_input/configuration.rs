@@ -120,7 +120,8 @@ async fn a_protobuf_struct_configures_the_filter_like_json_text() {
             "{again:?}"
         );
 
-        // A mismatch gets the configured 409. The body and the key are each one byte above their limit.
+        // A mismatch gets the configured 409. The body and the key are each one byte above their
+        // limit.
         #[rustfmt::skip]
         let cases = [
             (request.clone().header("content-type", "a/b"), 409, "mismatch"),

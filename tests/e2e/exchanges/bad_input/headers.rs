@@ -170,8 +170,8 @@ async fn assert_header_names_are_refused(envoy: &Envoy, service: &FakeService) {
     assert_eq!(service.executions_of("odd-name"), 0);
 }
 
-/// The caller is `x-account-id` by default, `authorization` below `/auth`, and `x-tenant`, read as a
-/// property of Envoy, below `/property`. The default rule's fingerprint has two headers.
+/// The caller is `x-account-id` by default, `authorization` below `/auth`, and `x-tenant`, read as
+/// a property of Envoy, below `/property`. The default rule's fingerprint has two headers.
 fn plugin_with_three_scopes() -> Value {
     let mut plugin = plugin_with(json!({"fingerprint": {"headers": ["content-type", "x-listed"]}}));
     let rules = plugin["rules"].as_array_mut().unwrap();
@@ -190,8 +190,8 @@ fn plugin_with_three_scopes() -> Value {
     plugin
 }
 
-/// The proxy-wasm crate's functions that read headers as text trap on such bytes, so the filter must
-/// avoid them for every header. The checks share one Envoy.
+/// The proxy-wasm crate's functions that read headers as text trap on such bytes, so the filter
+/// must avoid them for every header. The checks share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
     let (envoy, service, canary) = one_worker(plugin_with_three_scopes()).await;

@@ -1,5 +1,5 @@
-//! Malformed input never crashes the VM, bypasses protection or affects the next request. A bad configuration is
-//! rejected with the setting's name.
+//! Malformed input never crashes the VM, bypasses protection or affects the next request. A bad
+//! configuration is rejected with the setting's name.
 
 mod bodies;
 mod configuration;

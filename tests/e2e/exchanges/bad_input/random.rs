@@ -311,8 +311,8 @@ async fn random_http2_requests_never_trap_the_filter() {
         }
     }
 
-    // Of the 300 rounds, about 200 send a whole request, and about 50 reset it. The bounds leave room
-    // for chance, and for requests that the client refuses to send.
+    // Of the 300 rounds, about 200 send a whole request, and about 50 reset it. The bounds leave
+    // room for chance, and for requests that the client refuses to send.
     assert!(answered > 120 && reset > 20, "{answered} {reset}");
     canary.check_at_the_end(&envoy).await;
 }

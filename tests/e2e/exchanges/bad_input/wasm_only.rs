@@ -9,8 +9,8 @@ use serde_json::json;
 
 use testkit::*;
 
-/// The proxy-wasm crate panics if Envoy lacks a header map or buffer that it asks for. The filter must
-/// read them in a way that doesn't.
+/// The proxy-wasm crate panics if Envoy lacks a header map or buffer that it asks for. The filter
+/// must read them in a way that doesn't.
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_header_maps_never_trap() {
     let (envoy, service) = Envoy::builder()

@@ -9,8 +9,8 @@ use testkit::envoy::config::{http_filter, lua};
 pub const AUTHORIZER: &str = "authorizer";
 pub const PROCESSOR: &str = "processor";
 
-/// The filters that hold parts of a response and pass them on later. If one is in front of the module,
-/// docs/reference/limits.md asks for `commit: after_response`.
+/// The filters that hold parts of a response and pass them on later. If one is in front of the
+/// module, docs/reference/limits.md asks for `commit: after_response`.
 pub const DELAYING: [&str; 5] = [
     "ext_proc_streamed",
     "ext_proc_partial",

@@ -1,4 +1,5 @@
-//! Each of Envoy's common filters in front of the module and behind it, compared with the same chain without the module.
+//! Each of Envoy's common filters in front of the module and behind it, compared with the same
+//! chain without the module.
 //!
 //! Each neighbouring filter gets a pair of listeners: one with the module, and one without. A
 //! client must get the same response from both, and with the module its retry must get the replay.
@@ -136,8 +137,8 @@ impl Chain {
             filter: Some(filter),
             ..without.clone()
         };
-        // The module needs this Lua filter for gRPC. It comes last, so a neighbour behind the module
-        // stands between the two.
+        // The module needs this Lua filter for gRPC. It comes last, so a neighbour behind the
+        // module stands between the two.
         with.filters_after.push(grpc_lua());
 
         Self {
@@ -233,8 +234,8 @@ enum Verdict {
     FailsWithoutTheModule,
 }
 
-/// Sends a request to both listeners of a chain, and retries it on the one with the module. An error
-/// says what the module did wrong.
+/// Sends a request to both listeners of a chain, and retries it on the one with the module. An
+/// error says what the module did wrong.
 async fn compare(
     [with, without]: [SocketAddr; 2],
     service: &FakeService,
@@ -297,7 +298,8 @@ async fn compare(
     ))
 }
 
-/// Returns a path for each kind of execution and of response, and lets the service answer it. Each kind meets both protocols.
+/// Returns a path for each kind of execution and of response, and lets the service answer it. Each
+/// kind meets both protocols.
 fn cases(service: &FakeService) -> Vec<(Protocol, String)> {
     let mut cases = Vec::new();
     for (row, execution) in EXECUTIONS.iter().enumerate() {
@@ -405,8 +407,9 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
                 continue;
             }
 
-            // All combinations would take sixteen chains. Instead, the two chains of each place differ
-            // in both the store and the `BodyWay`, and the next neighbour gets the opposite choice.
+            // All combinations would take sixteen chains. Instead, the two chains of each place
+            // differ in both the store and the `BodyWay`, and the next neighbour gets the opposite
+            // choice.
             let is_odd = has_small_buffers ^ (at % 2 == 1);
             let body_way = if is_odd ^ is_behind {
                 BodyWay::Reader

@@ -1,5 +1,5 @@
-//! A real gRPC client in a process of its own. Each line of its input is a command: a [`Call`] begins, and `"cancel"` or `"finish"`
-//! ends the latest one. `"finish"` prints its [`Outcome`].
+//! A real gRPC client in a process of its own. Each line of its input is a command: a [`Call`]
+//! begins, and `"cancel"` or `"finish"` ends the latest one. `"finish"` prints its [`Outcome`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,8 +24,8 @@ pub enum Library {
 pub struct Call {
     /// The listener of Envoy to call.
     pub address: SocketAddr,
-    /// The method's name selects the kind of call: `Create` is unary, `Watch` a server stream, `Upload` a client stream, and `Chat`
-    /// a bidirectional one that the client doesn't end.
+    /// The method's name selects the kind of call: `Create` is unary, `Watch` a server stream,
+    /// `Upload` a client stream, and `Chat` a bidirectional one that the client doesn't end.
     pub path: String,
     pub messages: Vec<String>,
     pub metadata: BTreeMap<&'static str, String>,

@@ -1,4 +1,5 @@
-//! A grpcio service behind one Envoy with two listeners: the embedded store, and sealed records in Redis behind a body reader.
+//! A grpcio service behind one Envoy with two listeners: the embedded store, and sealed records in
+//! Redis behind a body reader.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -94,7 +95,8 @@ async fn envoy(service: SocketAddr, redis: &Redis) -> Envoy {
     let inline = json!({"grpc": "protect"});
     let detached = json!({"grpc": "protect", "execution": "detached", "execute_timeout": "70s"});
     let field = json!({"grpc": "protect", "key": {"from": [{"protobuf": 2}]}, "fingerprint": {"body": {"as": "value"}}});
-    // On a busy machine, a unary call may end long after its message. Only the streams that stay open keep the default.
+    // On a busy machine, a unary call may end long after its message. Only the streams that stay
+    // open keep the default.
     let mut rules = vec![
         rule_for("open-inline", inline.clone()),
         rule_for("open-detached", detached.clone()),

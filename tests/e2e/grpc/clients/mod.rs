@@ -1,10 +1,11 @@
-//! grpcio and grpc-js call a grpcio service through the filter, with their own policies, deadlines and cancellation.
+//! grpcio and grpc-js call a grpcio service through the filter, with their own policies, deadlines
+//! and cancellation.
 //!
 //! A call's path begins with the name of its rule: `inline`, `detached`, `field` (the key is field
 //! 2 of the message), or `open-…` (with the short default of `grpc_end_timeout`). `asking(…)` tells
-//! the service to `hold` the call until `GrpcTestbed::release`, to `raise` an exception, to `decline` the
-//! payment, or to `gzip` its answer. The service sends the header `x-head` and the trailers
-//! `x-tail` (twice) and `x-tail-bin`.
+//! the service to `hold` the call until `GrpcTestbed::release`, to `raise` an exception, to
+//! `decline` the payment, or to `gzip` its answer. The service sends the header `x-head` and the
+//! trailers `x-tail` (twice) and `x-tail-bin`.
 
 mod driver;
 mod grpc_testbed;
@@ -150,7 +151,8 @@ impl User<'_> {
         .await
     }
 
-    /// Asserts that an immediate retry gets everything that `first` has, and that the service ran once.
+    /// Asserts that an immediate retry gets everything that `first` has, and that the service ran
+    /// once.
     async fn assert_replayed(&mut self, call: &Call, first: &Outcome) {
         let retry = self.driver.call(call).await;
         let about = format!("{}: {first:?}, then {retry:?}", self.about(call));

@@ -163,7 +163,8 @@ pub fn payment(key: &str) -> Request {
     Request::post("/payments").key(key).body("amount=1")
 }
 
-/// Returns the guide's `envoy.yaml`, with these instances and the advised `idle_timeout` in its cluster `shop`.
+/// Returns the guide's `envoy.yaml`, with these instances and the advised `idle_timeout` in its
+/// cluster `shop`.
 pub fn guides_file(instances: &[SocketAddr]) -> Value {
     let mut source = parse_yaml(&sample_bootstrap());
     let idle_timeout = yaml_after("docs/reference/limits.md", "closes an idle connection");

@@ -1,4 +1,5 @@
-//! Clients that pay without a break, and retry each payment until its answer is final or they give up.
+//! Clients that pay without a break, and retry each payment until its answer is final or they give
+//! up.
 //!
 //! An answer is final unless it is 409 or a 5xx. At the end, the service's ledger shows how often
 //! each payment ran.

@@ -1,4 +1,5 @@
-//! Follows docs/operate/restart.md with real services and proxies, and counts how often each payment ran.
+//! Follows docs/operate/restart.md with real services and proxies, and counts how often each
+//! payment ran.
 
 mod front;
 mod health_check;

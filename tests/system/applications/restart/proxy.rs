@@ -41,7 +41,8 @@ impl Proxy {
         Self::Nginx(Nginx::start("http", port, &settings).await)
     }
 
-    /// It hands PHP files to PHP-FPM as Debian's own configuration does, and one of them serves all paths.
+    /// It hands PHP files to PHP-FPM as Debian's own configuration does, and one of them serves all
+    /// paths.
     pub async fn apache(shop: &Shop, lines: &str) -> Self {
         let port = Port::new();
         let mut settings = String::new();

@@ -93,8 +93,8 @@ async fn the_drop_in_blocks_no_payment() {
     assert!(tally.retried >= RESTARTS, "{tally:?}");
 }
 
-/// Returns a shell script that does what systemd does for a restart with the drop-in. The `-` before
-/// each of the drop-in's commands tells systemd to ignore its failure.
+/// Returns a shell script that does what systemd does for a restart with the drop-in. The `-`
+/// before each of the drop-in's commands tells systemd to ignore its failure.
 fn restart_with_the_drop_in(front: &Front) -> String {
     let drop_in = replaced(
         &read(DROP_IN),

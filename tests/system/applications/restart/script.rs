@@ -73,7 +73,8 @@ async fn a_signal_ends_the_pause() {
         protected.assert_payments_pass().await;
     }
 
-    // These signals go only to the script, as from `kill`. Its command goes on, and so must the pause.
+    // These signals go only to the script, as from `kill`. Its command goes on, and so must the
+    // pause.
     for number in [libc::SIGTERM, libc::SIGHUP, libc::SIGUSR1] {
         let mut terminal = protected.begin_restart().await;
         terminal.signal_shell(number);
@@ -428,7 +429,8 @@ async fn a_gauge_that_is_hidden_is_not_taken_for_zero() {
     let mut protected = ProtectedShop { front, shop };
     let running = start_held_request(&protected.front, &protected.shop, payment).await;
 
-    // The payment is held, so the script must wait until its timeout, although `in_flight` is hidden.
+    // The payment is held, so the script must wait until its timeout, although `in_flight` is
+    // hidden.
     let mut impatient = protected.call(&format!("--cluster shop --timeout 5 {RESTART}"));
     assert_eq!(impatient.exit_code().await, Some(1));
     assert!(impatient.screen().contains("requests still run"));
@@ -463,7 +465,8 @@ async fn a_wrong_command_line_gets_the_usage() {
     }
 }
 
-/// Gives the guide's cluster the name that it has under `run`, so that one call can name both Envoys.
+/// Gives the guide's cluster the name that it has under `run`, so that one call can name both
+/// Envoys.
 fn named_as_in_run(source: serde_json::Value) -> serde_json::Value {
     let renamed = replaced(&source.to_string(), &[(r#""shop""#, r#""payments""#)]);
     serde_json::from_str(&renamed).unwrap()

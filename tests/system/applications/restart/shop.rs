@@ -82,7 +82,8 @@ impl Shop {
         fs::remove_file(self.folder().join("hold")).unwrap();
     }
 
-    /// Lets a payment to `/payments/nested` make a second one through this front, and pass its answer on.
+    /// Lets a payment to `/payments/nested` make a second one through this front, and pass its
+    /// answer on.
     pub fn call_back_through(&self, front: SocketAddr) {
         fs::write(self.folder().join("front"), front.to_string()).unwrap();
     }
@@ -122,7 +123,8 @@ impl Shop {
         fs::write(self.folder().join("slow"), "").unwrap();
     }
 
-    /// Starts a broken release again and again, for at least this long. Returns how often it crashed.
+    /// Starts a broken release again and again, for at least this long. Returns how often it
+    /// crashed.
     pub async fn crash_in_a_loop(&mut self, duration: Duration) -> usize {
         let marker = self.folder().join("broken");
         fs::write(&marker, "").unwrap();

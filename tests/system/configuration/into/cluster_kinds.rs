@@ -25,7 +25,8 @@ rules:
 - { name: detached, match: { path: { prefix: /detached/ } }, execution: detached }
 ";
 /// The names of the two routes. Both have a retry policy with `retry_on: 5xx`, and `header` also
-/// adds `x-envoy-retry-on`. Only on that route does the retry of a detached request reach the guard.
+/// adds `x-envoy-retry-on`. Only on that route does the retry of a detached request reach the
+/// guard.
 const ROUTES: [&str; 2] = ["policy", "header"];
 
 // Without these flags, the detached rule would fall back to inline.
@@ -211,8 +212,8 @@ async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &FakeS
             .await;
         }
 
-        // Each rule gets two payments, and the detached rule detaches both. The client's retry after
-        // the reset gets 424, and so doesn't count.
+        // Each rule gets two payments, and the detached rule detaches both. The client's retry
+        // after the reset gets 424, and so doesn't count.
         for (rule, expected_detached) in [("inline", 0), ("detached", 2)] {
             let detached_before = detached_requests(envoy).await;
 

@@ -142,7 +142,8 @@ async fn the_service_keeps_exposing_its_own_headers() {
 
     let key = unique_key();
 
-    // The second request is a replay of the first, and no rule covers the third. So two of them run.
+    // The second request is a replay of the first, and no rule covers the third. So two of them
+    // run.
     for path in ["/payments", "/payments", "/other"] {
         let request = Request::post(path).key(&key).header("origin", PAGE);
         let response = send(&envoy, &request).await;

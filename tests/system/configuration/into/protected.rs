@@ -139,7 +139,8 @@ pub async fn wait_until_idle(envoy: &Envoy, stat_prefix: &str) {
     .await;
 }
 
-/// Sends a request, and leaves while the service runs it. The service answers 201 once Envoy has noticed.
+/// Sends a request, and leaves while the service runs it. The service answers 201 once Envoy has
+/// noticed.
 pub async fn send_and_leave(envoy: &Envoy, service: &FakeService, request: &Request) {
     let barrier = Barrier::new();
     let created = Behaviour::Barrier(barrier.clone(), Reply::echo(201));
@@ -164,7 +165,8 @@ pub async fn send(envoy: &Envoy, request: &Request) -> Response {
     ask(envoy, Protocol::Http1, request).await
 }
 
-/// Returns the access log's lines for the requests with this `x-label`, sorted and without the label.
+/// Returns the access log's lines for the requests with this `x-label`, sorted and without the
+/// label.
 pub async fn logged_lines(envoy: &Envoy, label: &str) -> Vec<String> {
     wait_until_idle(envoy, "shop").await;
     wait_until_idle(envoy, "idempotency_execute").await;

@@ -155,7 +155,8 @@ impl TracedShop {
         (key, payment)
     }
 
-    /// Asserts that the payment ran once, in the trace of the listener's span. Returns what the service got.
+    /// Asserts that the payment ran once, in the trace of the listener's span. Returns what the
+    /// service got.
     async fn assert_ran_in_trace(&self, key: &str, client: Option<&Context>) -> Context {
         let runs = self.service.runs_of(key);
         assert_eq!(runs.len(), 1);

@@ -87,7 +87,8 @@ fn with_cluster_options(mut bootstrap: Value, options: &Value) -> Value {
     bootstrap
 }
 
-/// Asserts the distinct findings with one of [`CODES`]. Each is written as `SEVERITY CODE: a part of its message`.
+/// Asserts the distinct findings with one of [`CODES`]. Each is written as `SEVERITY CODE: a part
+/// of its message`.
 #[track_caller]
 fn assert_findings(bootstrap: &Value, expected: &[&str]) {
     let scratch = Scratch::new();

@@ -1,4 +1,5 @@
-//! A Kubernetes API server with its etcd on loopback. No controller runs, so nothing that it stores is started.
+//! A Kubernetes API server with its etcd on loopback. No controller runs, so nothing that it stores
+//! is started.
 //!
 //! A `target` names one of the chart's examples, such as `istio-gateway`, and `values` are laid
 //! over it. Each command returns what it printed, or its error.
@@ -20,7 +21,8 @@ use super::helm::{helm, output, tool};
 /// Each probe starts a `kubectl`, which takes CPU time from the server that it waits for.
 const PROBE_PAUSE: Duration = Duration::from_millis(500);
 
-/// The kinds that get a definition without a schema, unless `MESH_CRDS` names a folder with the real ones.
+/// The kinds that get a definition without a schema, unless `MESH_CRDS` names a folder with the
+/// real ones.
 #[rustfmt::skip]
 const KINDS: [(&str, &str, &[&str]); 6] = [
     ("extensions.istio.io", "v1alpha1", &["WasmPlugin", "TrafficExtension"]),
@@ -160,7 +162,8 @@ impl ApiServer {
         self.crds.is_some()
     }
 
-    /// A warning counts as an error, such as one about a pod that the restricted security standard forbids.
+    /// A warning counts as an error, such as one about a pod that the restricted security standard
+    /// forbids.
     pub fn dry_run(&self, manifests: &str) -> Result<String, String> {
         let strictly = [
             "create",
@@ -201,9 +204,11 @@ impl ApiServer {
         )
     }
 
-    /// Installs or upgrades the release, and returns its notes. No Job can run here, so the hook is left out.
+    /// Installs or upgrades the release, and returns its notes. No Job can run here, so the hook is
+    /// left out.
     pub fn install(&self, target: &str, values: &str) -> Result<String, String> {
-        // Helm would decode ten earlier releases, and the schemas of all kinds. `dry_run` validates.
+        // Helm would decode ten earlier releases, and the schemas of all kinds. `dry_run`
+        // validates.
         let quickly = ["--history-max=1", "--disable-openapi-validation"];
 
         let mut upgrade = self.connected(helm("upgrade", target));

@@ -1,4 +1,5 @@
-//! The chart refuses an install that would protect nothing in the cluster at hand, and says what to change.
+//! The chart refuses an install that would protect nothing in the cluster at hand, and says what to
+//! change.
 //!
 //! `mod.rs` calls both functions on one API server, and each step sees what the earlier ones have
 //! left. The chart's examples select the pods `istio: ingressgateway` or `app: payments`, the
@@ -325,7 +326,8 @@ fn a_filter_in_front_of_authentication_is_refused(server: &ApiServer) {
     );
 }
 
-/// These values, for one route unless they name others. routes.rs has the cases of the whole Gateway.
+/// These values, for one route unless they name others. routes.rs has the cases of the whole
+/// Gateway.
 fn with_routes(values: &str) -> String {
     let mut all = json!({"routes": ["payments"]});
     deep_merge(&mut all, &serde_json::from_str(values).unwrap());

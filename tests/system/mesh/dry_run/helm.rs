@@ -62,7 +62,8 @@ pub fn example(target: &str) -> PathBuf {
     project(CHART).join(format!("examples/{target}.yaml"))
 }
 
-/// One of the programs of `scripts/tool.sh kubernetes`, without the variables that could lead it to a user's cluster.
+/// One of the programs of `scripts/tool.sh kubernetes`, without the variables that could lead it to
+/// a user's cluster.
 pub fn tool(name: &str) -> Command {
     static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| testkit::provided::tool("kubernetes"));
     let mut command = Command::new(FOLDER.join(name));

@@ -1,4 +1,5 @@
-//! Two releases in a row must not share their records: the inner one would wait for the outer one's claim.
+//! Two releases in a row must not share their records: the inner one would wait for the outer one's
+//! claim.
 //!
 //! The chart looks for other releases with the same store and key prefix, and names them in the
 //! notes that Helm prints. All releases here have the examples' Redis and the default prefix,

@@ -253,7 +253,8 @@ fn call(name: &str) -> String {
     format!(r#"{{{{ include "idempotency.{name}" . }}}}"#)
 }
 
-/// Runs a template that prints JSON on each input, with the chart's definitions, in one call of Helm.
+/// Runs a template that prints JSON on each input, with the chart's definitions, in one call of
+/// Helm.
 fn evaluate(template: &str, inputs: Vec<Value>) -> Result<Vec<Value>, String> {
     let chart = tempfile::tempdir().unwrap();
     let templates = chart.path().join("templates");

@@ -204,7 +204,8 @@ fn checksum() -> String {
     "1".repeat(64)
 }
 
-/// Values with the module's address, and with a pull secret and a digest that only a registry needs.
+/// Values with the module's address, and with a pull secret and a digest that only a registry
+/// needs.
 fn module_at_an_address() -> Value {
     json!({"imagePullSecret": "pull", "module": {"url": MODULE_URL, "sha256": checksum(), "digest": digest()}})
 }

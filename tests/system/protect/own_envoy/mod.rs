@@ -1,4 +1,5 @@
-//! `idempotency run` with the section `envoy`: it starts the output of `protect` and its store service.
+//! `idempotency run` with the section `envoy`: it starts the output of `protect` and its store
+//! service.
 
 mod start;
 mod stop;

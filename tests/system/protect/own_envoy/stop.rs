@@ -23,8 +23,8 @@ async fn begin_held_payment(shop: &Shop) -> Pending {
     pending
 }
 
-/// Pays until `is_over`, and retries each payment until it has an answer. Returns the keys with their
-/// statuses.
+/// Pays until `is_over`, and retries each payment until it has an answer. Returns the keys with
+/// their statuses.
 async fn keep_paying(ingress: SocketAddr, is_over: &AtomicBool) -> Vec<(String, u16)> {
     let mut payments = Vec::new();
 
@@ -114,7 +114,8 @@ async fn a_payment_that_outlasts_the_drain_timeout_makes_the_stop_fail() {
     assert!(run.output().contains("may have cut off payments"));
 }
 
-/// The test's patience is far below the drain's time limit, for which an idle connection would wait.
+/// The test's patience is far below the drain's time limit, for which an idle connection would
+/// wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_with_sparse_payments_neither_hold_up_a_stop_nor_lose_a_payment() {
     let redis = Redis::start().await;

@@ -6,7 +6,8 @@ use testkit::{Client, FakeService, Postgres, Protocol, Reply, Rng, all_at_once, 
 
 use super::payments_fixture::PaymentsFixture;
 
-/// Functions that stand before the server's own in the search path, and add `fake.jump` to its time.
+/// Functions that stand before the server's own in the search path, and add `fake.jump` to its
+/// time.
 const FAKE_CLOCK: &str = "CREATE SCHEMA fake;
     CREATE TABLE fake.jump AS SELECT interval '0' AS length;
     CREATE FUNCTION fake.statement_timestamp() RETURNS timestamptz STABLE LANGUAGE sql

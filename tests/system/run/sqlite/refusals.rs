@@ -1,4 +1,5 @@
-//! A wrong `--store` never creates an empty store, and a file that can't be served is left as it is.
+//! A wrong `--store` never creates an empty store, and a file that can't be served is left as it
+//! is.
 //!
 //! If `run` created a new file for a mistyped `--store`, all retries would run again.
 
@@ -47,7 +48,8 @@ fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
     command
         .current_dir(folder)
         .env("ENVOY_PATH", testkit::envoy::binary());
-    // SAFETY: it is a system call without a pointer. It makes root obey the modes of files, and fails for other users.
+    // SAFETY: it is a system call without a pointer. It makes root obey the modes of files, and
+    // fails for other users.
     unsafe {
         command.pre_exec(|| {
             libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_OVERRIDE);

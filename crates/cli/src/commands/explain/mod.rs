@@ -86,7 +86,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })
 }
 
-/// Without FILE, the last output of `protect` comes before its settings, which Envoy may not have yet.
+/// Without FILE, the last output of `protect` comes before its settings, which Envoy may not have
+/// yet.
 fn read_file(args: &Args, output: &Output) -> Result<ConfigFile, Failure> {
     let filter = args.filter.as_deref();
     if let Some(path) = &args.file {

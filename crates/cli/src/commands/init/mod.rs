@@ -71,7 +71,8 @@ pub struct Args {
     /// The file to write, or - for standard output.
     #[arg(default_value = NAME)]
     file: PathBuf,
-    /// The configuration file (bootstrap) of your own Envoy, to which `protect` will add the filter.
+    /// The configuration file (bootstrap) of your own Envoy, to which `protect` will add the
+    /// filter.
     #[arg(long, value_name = "FILE", display_order = 4, conflicts_with_all = options_of_run())]
     envoy: Option<PathBuf>,
     /// The name or port of the listener to protect. This needs --envoy. Repeat the option for
@@ -228,8 +229,8 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
     Ok(rules.render_yaml(&args.rules, preamble))
 }
 
-/// Checks the generated YAML by loading it as `run` or `protect` would. The files that it names need not exist
-/// yet.
+/// Checks the generated YAML by loading it as `run` or `protect` would. The files that it names
+/// need not exist yet.
 fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
     let invalid = |why: String| {
         Failure::usage(format!(

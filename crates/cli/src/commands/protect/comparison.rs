@@ -1,6 +1,6 @@
 //! Compares the result with the last output and the running Envoy. Unlike `envoy-snippet`, it takes
-//! each change of the store for an error: two addresses may lead to the same data, but only the user
-//! knows, and a warning would show only once.
+//! each change of the store for an error: two addresses may lead to the same data, but only the
+//! user knows, and a warning would show only once.
 
 use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_with_dump};
 use idempotency_manifest::{File, Span};

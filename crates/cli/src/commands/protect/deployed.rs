@@ -104,7 +104,8 @@ impl Deployed {
         matches!(&self.store_service, Some(Ok(service)) if service.serves != ServedStore::OfSettings)
     }
 
-    /// Refuses to enforce while the store service has a store that it will drop at its next restart.
+    /// Refuses to enforce while the store service has a store that it will drop at its next
+    /// restart.
     pub fn check_store_service(
         &self,
         config: &Config,

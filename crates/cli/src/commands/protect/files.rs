@@ -103,8 +103,8 @@ impl Last {
         enforces && has_service && self.store.is_none()
     }
 
-    /// Fails for a file that can't be compared with: it may be the user's own, hide a change, or belong
-    /// to other `settings`.
+    /// Fails for a file that can't be compared with: it may be the user's own, hide a change, or
+    /// belong to other `settings`.
     fn read(path: &Path, settings: &Path) -> Result<Option<Self>, Failure> {
         if !has_content(path) {
             return Ok(None);

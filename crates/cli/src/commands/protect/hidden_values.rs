@@ -16,7 +16,8 @@ use crate::last_output::notes::Notes;
 const REDACTED: [&str; 2] = ["[redacted]", "W3JlZGFjdGVkXQ=="];
 /// `${NAME}`, `$(NAME)`, `$NAME`, `{{ name }}` and `__NAME__`.
 const VARIABLE: &str = r"\$\{[^}]+\}|\$\(\w+\)|\$[A-Za-z]\w*|\{\{[^}]+\}\}|__[A-Z][A-Z0-9_]*__";
-/// The filter's settings are one text of JSON, in which a variable must not stand for other settings.
+/// The filter's settings are one text of JSON, in which a variable must not stand for other
+/// settings.
 const FILLED_IN: &str = r#"[^"\n]*"#;
 /// The field that has the settings of a Wasm plugin.
 const SETTINGS_FIELD: &str = "configuration";

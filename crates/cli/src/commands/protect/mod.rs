@@ -32,24 +32,25 @@ use crate::output::Output;
 
 /// Add the filter to your own Envoy.
 ///
-/// Writes two files: the Wasm module, and a copy of your Envoy's configuration with the filter added.
-/// The settings come from the section `envoy` of idempotency.yaml, which `init --envoy` writes. Run
-/// this command again after each change to your files, and then restart `idempotency run`, or the Envoy
-/// that you start yourself.
+/// Writes two files: the Wasm module, and a copy of your Envoy's configuration with the filter
+/// added. The settings come from the section `envoy` of idempotency.yaml, which `init --envoy`
+/// writes. Run this command again after each change to your files, and then restart `idempotency
+/// run`, or the Envoy that you start yourself.
 ///
 /// Before it writes anything, it compares the new configuration with the one that it wrote last. It
-/// also compares with the running Envoy and the running store service, if they answer. If the change
-/// could let a retry of an earlier request run again, it writes neither file.
+/// also compares with the running Envoy and the running store service, if they answer. If the
+/// change could let a retry of an earlier request run again, it writes neither file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency protect\n\n\
     Exit code 0: the files were written; 1: the change is unsafe for retries of earlier requests; 2: a file or a \
     setting is wrong; 3: the store can't be used; 4: your Envoy's file can't be protected, for example because a \
     request could run twice.")]
 pub struct Args {
-    /// The file with the filter's settings. It needs the section `envoy` [default: idempotency.yaml].
+    /// The file with the filter's settings. It needs the section `envoy` [default:
+    /// idempotency.yaml].
     file: Option<PathBuf>,
-    /// Accept a warning or an unsafe change, for this run only. CODE is the code that its message has
-    /// in square brackets. May be repeated.
+    /// Accept a warning or an unsafe change, for this run only. CODE is the code that its message
+    /// has in square brackets. May be repeated.
     #[arg(long, value_name = "CODE")]
     allow: Vec<String>,
     /// Print all differences from your Envoy's file, including those that an earlier run printed.
@@ -205,8 +206,8 @@ fn heading(settings: &ConfigFile, section: &EnvoySection, inserted: &Inserted) -
         reported::heading_line(&inserted.changes),
     ];
 
-    // `validate` of the output must accept the same warnings, such as those of a recipe. An accepted
-    // change would hide the next one too.
+    // `validate` of the output must accept the same warnings, such as those of a recipe. An
+    // accepted change would hide the next one too.
     for allowed in allowed_by_comments(&settings.file.bytes) {
         if !allowed.starts_with("changed-") {
             lines.push(format!("validate --allow {allowed}"));

@@ -168,8 +168,8 @@ fn has_table(database: &Database) -> Result<bool, Failure> {
     answer.map_err(|error| with_remedy(idempotency_runner::Error::from(error)))
 }
 
-/// The file with the CAs that Envoy will trust, if this machine has it too. The command's own client
-/// would also take those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+/// The file with the CAs that Envoy will trust, if this machine has it too. The command's own
+/// client would also take those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
 fn envoys_ca_file(section: &EnvoySection) -> Option<PathBuf> {
     let path = section.path(section.ca_file_for_envoy().unwrap_or(DEFAULT_CA));
     path.is_file().then_some(path)

@@ -1,5 +1,5 @@
-//! What `protect` prints: the differences and the warnings on standard error, and what it has written
-//! on standard output.
+//! What `protect` prints: the differences and the warnings on standard error, and what it has
+//! written on standard output.
 
 use idempotency::config::Config;
 use idempotency_insert::{Diagnostic, Inserted};

@@ -43,8 +43,8 @@ pub struct OwnEnvoyArgs {
     /// service sends its own calls through it. Can be repeated.
     #[arg(long, value_name = "LISTENER", help_heading = OWN_ENVOY)]
     keep_open: Vec<String>,
-    /// How long a stop waits for running requests [default: a little more than the longest time that
-    /// a payment can take, and at least 130s].
+    /// How long a stop waits for running requests [default: a little more than the longest time
+    /// that a payment can take, and at least 130s].
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = OWN_ENVOY)]
     drain_timeout: Option<Duration>,
     /// Further arguments for Envoy, such as `-- --concurrency 2`.
@@ -183,8 +183,8 @@ fn store_service(
     }))
 }
 
-/// Whether `seen_by_envoy.address` is set. The output shows that only if it differs from the address
-/// at which the store service listens.
+/// Whether `seen_by_envoy.address` is set. The output shows that only if it differs from the
+/// address at which the store service listens.
 fn names_other_store_service(settings: &File, last: &LastOutput) -> bool {
     let section = settings
         .plugin(None)

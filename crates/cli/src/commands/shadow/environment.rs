@@ -9,7 +9,8 @@ use crate::exit::Failure;
 use crate::last_output::LastOutput;
 use crate::running::envoy::RunningEnvoy;
 
-/// Says how the running Envoy differs from the last output. `None` if it has the same store and scopes.
+/// Says how the running Envoy differs from the last output. `None` if it has the same store and
+/// scopes.
 pub fn describe_difference(
     last: &LastOutput,
     envoy: &RunningEnvoy,

@@ -58,7 +58,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })
 }
 
-/// Reads the file of `--config`, or the last output of `protect` that belongs to it or to this folder.
+/// Reads the file of `--config`, or the last output of `protect` that belongs to it or to this
+/// folder.
 fn find_config(args: &Args, output: &Output) -> Result<Option<ConfigFile>, Failure> {
     let Some(path) = &args.config else {
         if config_file::is_for_protect() {

@@ -46,7 +46,8 @@ pub struct Deployment {
     /// The SQL database behind the store service.
     pub(super) database: Option<SqlDatabase>,
     /// The addresses at which Envoy calls a store service, apart from the one on which the folder's
-    /// own `serve-store` listens. `None` without a store service, or without the notes of `protect`.
+    /// own `serve-store` listens. `None` without a store service, or without the notes of
+    /// `protect`.
     pub(super) other_services: Option<BTreeSet<String>>,
     /// How the store of `idempotency run` differs from that of the old version. Only the new
     /// version has it.
@@ -338,8 +339,8 @@ fn redis_behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
     })
 }
 
-/// The Redis or the SQL database that the store service has: as `protect` has noted it in `cluster`,
-/// or else as its containers are started.
+/// The Redis or the SQL database that the store service has: as `protect` has noted it in
+/// `cluster`, or else as its containers are started.
 fn store_behind_service(
     manifest: &Manifest,
     cluster: &str,

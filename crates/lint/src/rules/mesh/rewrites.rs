@@ -232,7 +232,8 @@ impl<'m> Mapping<'m> {
 
         // The rule covers the path that the rewrite writes.
         if target.has(&self.to) {
-            // A longer path stays covered if the rule is for a prefix, or the rewrite drops its rest.
+            // A longer path stays covered if the rule is for a prefix, or the rewrite drops its
+            // rest.
             let is_prefix = self.from.is_prefix && (target.is_prefix || !self.keeps_rest());
             return vec![Paths {
                 is_prefix,

@@ -173,7 +173,8 @@ impl SimulatedService {
         self.pay_and_retry()
     }
 
-    /// Lets a TTL pass without new payments. The clients retry a minute before its end, and then stop.
+    /// Lets a TTL pass without new payments. The clients retry a minute before its end, and then
+    /// stop.
     #[track_caller]
     fn take_downtime(&mut self) -> &mut Self {
         self.memory.pass(TTL.saturating_sub(MINUTE));
@@ -657,7 +658,8 @@ fn an_old_key_stays_refused_with_uuid7_and_not_before() {
     ] {
         let memory = Memory::default();
         memory.pass(Duration::from_millis(START - memory.now().as_millis()));
-        // Starting a proxy creates the table. It must exist first, since it refuses keys older than itself.
+        // Starting a proxy creates the table. It must exist first, since it refuses keys older than
+        // itself.
         Proxy::new(&memory, &old);
 
         memory.pass(MINUTE * 10);

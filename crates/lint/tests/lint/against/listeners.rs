@@ -272,8 +272,8 @@ fn a_filter_of_the_connection_is_named_unless_it_is_known_not_to_matter() {
     let address = with_scope(json!({ "header": "x-forwarded-for" }));
     let server_name = with_scope(json!({ "property": ["connection", "requested_server_name"] }));
 
-    // Each row has a rule, the layer, the package and the type of an added filter, and the finding. A
-    // known filter counts only if it sets what the rule's scope reads.
+    // Each row has a rule, the layer, the package and the type of an added filter, and the finding.
+    // A known filter counts only if it sets what the rule's scope reads.
     #[rustfmt::skip]
     let rows = [
         (&account, "network", "wasm", "Wasm", SCOPE),

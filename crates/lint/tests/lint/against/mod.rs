@@ -40,7 +40,8 @@ fn summary(file: &Value) -> String {
     all.join(", ")
 }
 
-/// Compares each old configuration with its new one, as two folders. Returns the report of each new one.
+/// Compares each old configuration with its new one, as two folders. Returns the report of each new
+/// one.
 fn compare_each(pairs: &[(Value, Value)]) -> Vec<Value> {
     let (old, new) = (Scratch::new(), Scratch::new());
     for (index, (before, after)) in pairs.iter().enumerate() {

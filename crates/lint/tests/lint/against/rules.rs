@@ -160,7 +160,8 @@ fn a_rule_that_is_switched_on_takes_other_spellings_from_the_rules_below() {
     );
 }
 
-/// `/a/` belongs to `later` at first. Without that rule it moves to `a`, which has another namespace.
+/// `/a/` belongs to `later` at first. Without that rule it moves to `a`, which has another
+/// namespace.
 #[test]
 fn a_spelling_that_a_regex_yields_moves_when_the_later_rule_goes() {
     let first = json!({ "name": "a", "match": { "path": { "regex": "^/a$" } }, "namespace": "a" });
@@ -193,8 +194,8 @@ fn a_later_rule_takes_the_escaped_paths_of_a_regex() {
         };
         let old = config(std::slice::from_ref(&first));
 
-        // Both rules use the same records, so an enforced later rule still finds them. In shadow mode
-        // it lets the retry run.
+        // Both rules use the same records, so an enforced later rule still finds them. In shadow
+        // mode it lets the retry run.
         let pairs = ["shadow", "enforce"].map(|mode| (old.clone(), with_later(mode)));
         let reports = compare_each(&pairs);
 

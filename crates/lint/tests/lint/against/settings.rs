@@ -172,7 +172,8 @@ fn request_cases() -> Vec<Case> {
         .collect()
 }
 
-/// The changes whose effect depends on the store, or on records that are older than the old configuration.
+/// The changes whose effect depends on the store, or on records that are older than the old
+/// configuration.
 fn record_cases() -> Vec<Case> {
     let [lost, may_lose, policy] = [
         "error changed-store",

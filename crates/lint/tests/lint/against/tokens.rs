@@ -117,8 +117,8 @@ fn another_claim_is_an_error_only_for_a_rule_that_reads_its_header() {
         json!({ "jwt_authn": { "requirement_name": "of_staff" } });
     let chosen_by_route = json!({ "route_config": routes(&[staff_route, route("/", None)]) });
 
-    // The provider `staff` certainly verifies the requests of the rule `admin`. If routes choose the
-    // requirement, it may verify those of the rule for `/pay` too.
+    // The provider `staff` certainly verifies the requests of the rule `admin`. If routes choose
+    // the requirement, it may verify those of the rule for `/pay` too.
     for (settings, for_other_header) in [(json!({}), HARMLESS), (chosen_by_route, SCOPE)] {
         for (header, expected) in [("x-staff", for_other_header), ("x-account", ERROR)] {
             let admin = json!({ "name": "admin", "match": { "path": { "prefix": "/admin" } }, "scope": [{ "header": header }] });

@@ -77,7 +77,8 @@ impl Sample {
         ))
     }
 
-    /// Whether it gets a record under `old` that its retry under `new` doesn't find, or doesn't match.
+    /// Whether it gets a record under `old` that its retry under `new` doesn't find, or doesn't
+    /// match.
     pub fn is_harmed(&self, old: &Config, new: &Config) -> bool {
         self.claim(old).is_some_and(|(key, first)| {
             !self.claim(new).is_some_and(|(new_key, retry)| {

@@ -1,5 +1,6 @@
-//! A service that answers 200 bytes behind axum-idempotent, and the same without it. `STORE=redis` keeps the sessions in
-//! Redis, which must be 7.4 or newer (`HEXPIRE`); otherwise they are in this process.
+//! A service that answers 200 bytes behind axum-idempotent, and the same without it. `STORE=redis`
+//! keeps the sessions in Redis, which must be 7.4 or newer (`HEXPIRE`); otherwise they are in this
+//! process.
 
 use std::error::Error;
 use std::sync::Arc;

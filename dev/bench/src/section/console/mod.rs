@@ -1,5 +1,5 @@
-//! The console on a million records: how long an operator waits, and what that costs Redis. The three stores are measured side by
-//! side, since their consoles mostly wait.
+//! The console on a million records: how long an operator waits, and what that costs Redis. The
+//! three stores are measured side by side, since their consoles mostly wait.
 
 pub mod failure;
 mod share;

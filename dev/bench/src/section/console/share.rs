@@ -12,7 +12,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of intervals over which a share is taken.
 pub const WINDOW: usize = 5;
 
-/// Runs `work`. Also returns the largest CPU time over wall time that any of the processes had in any window meanwhile.
+/// Runs `work`. Also returns the largest CPU time over wall time that any of the processes had in
+/// any window meanwhile.
 pub fn largest_during<T>(
     processes: &[u32],
     work: impl FnOnce() -> Fallible<T>,

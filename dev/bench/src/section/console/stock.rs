@@ -1,4 +1,5 @@
-//! Servers that are full of records: copies of one record in each state, which the filter's scripts have written.
+//! Servers that are full of records: copies of one record in each state, which the filter's scripts
+//! have written.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Drives the store service without Envoy, which would be the limit. An execution is a claim and a completion, in a message each.
+//! Drives the store service without Envoy, which would be the limit. An execution is a claim and a
+//! completion, in a message each.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +17,8 @@ use crate::turns::{Effort, medians, round};
 use crate::upstream::ANSWER;
 use crate::{Fallible, RUNTIME, wait};
 
-/// How many streams there are, and how many executions run on each: a few busy workers, and many quiet ones.
+/// How many streams there are, and how many executions run on each: a few busy workers, and many
+/// quiet ones.
 const SHAPES: [(usize, usize); 2] = [(4, 32), (128, 1)];
 /// The size of a stored response: the body, and about this much for its headers.
 const RESPONSE_BYTES: usize = ANSWER + 100;
@@ -79,7 +81,8 @@ async fn drive_all(
     Ok(shots)
 }
 
-/// Keeps `running` executions on a stream until `end`, and checks that Redis grants each claim and stores each response.
+/// Keeps `running` executions on a stream until `end`, and checks that Redis grants each claim and
+/// stores each response.
 async fn drive(mut stream: ServiceStream, running: usize, end: Instant) -> Fallible<Vec<Shot>> {
     let mut waiting: VecDeque<_> = (0..running)
         .map(|_| Execution::claim(&mut stream))

@@ -100,7 +100,8 @@ impl Field {
 
     /// Adds a library with its bare service, or a proxy as a hop behind an Envoy.
     pub fn enter_peer(&mut self, bench: &Bench, peer: &Peer) -> Fallible<()> {
-        // Each step has its own instance and Redis: a race can leave a peer stuck, and an emptied Redis has no sessions.
+        // Each step has its own instance and Redis: a race can leave a peer stuck, and an emptied
+        // Redis has no sessions.
         let start = || -> Fallible<(Running, RedisServer)> {
             let redis = RedisServer::start();
             let setup = Setup {

@@ -1,5 +1,6 @@
-//! What protection adds for someone who already runs Envoy: both builds beside other implementations. A peer that can't
-//! run, doesn't replay, or is named in `WITHOUT` is reported with the reason.
+//! What protection adds for someone who already runs Envoy: both builds beside other
+//! implementations. A peer that can't run, doesn't replay, or is named in `WITHOUT` is reported
+//! with the reason.
 
 mod cost;
 mod entrants;
@@ -19,7 +20,8 @@ use crate::peer::PEERS;
 use crate::turns::{Effort, take_turns};
 use crate::{Bench, Fallible, text};
 
-/// The fixed arrival rate, in requests per second. The slowest subject carries several times as much on two cores.
+/// The fixed arrival rate, in requests per second. The slowest subject carries several times as
+/// much on two cores.
 const RATE: u32 = 500;
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {

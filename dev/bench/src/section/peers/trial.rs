@@ -1,4 +1,5 @@
-//! What a subject shows before it is timed: that it replays, how it takes a race, and what a record takes in Redis.
+//! What a subject shows before it is timed: that it replays, how it takes a race, and what a record
+//! takes in Redis.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,8 +92,8 @@ fn race_once(subject: &Subject, number: u32) -> Fallible<Race> {
     })
 }
 
-/// Fills a Redis that is as good as empty, and empties it. What that frees is the records, without the buffers of the
-/// connections.
+/// Fills a Redis that is as good as empty, and empties it. What that frees is the records, without
+/// the buffers of the connections.
 pub fn bytes_per_record(subject: &Subject, redis: &RedisServer) -> Fallible<u64> {
     let (before, mut load) = (
         subject.counter.read()?,

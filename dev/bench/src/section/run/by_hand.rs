@@ -1,4 +1,5 @@
-//! The usual hand-written store: a statement and a commit for the claim, and the same for the result.
+//! The usual hand-written store: a statement and a commit for the claim, and the same for the
+//! result.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -79,7 +79,8 @@ impl Database {
         }
     }
 
-    /// The bytes for a record in PostgreSQL: of its row, in the table, in the indexes, and in both once they are rewritten without gaps.
+    /// The bytes for a record in PostgreSQL: of its row, in the table, in the indexes, and in both
+    /// once they are rewritten without gaps.
     pub fn parts(&self) -> Fallible<Value> {
         let Self::Postgres(server) = self else {
             return Ok(Value::Null);

@@ -36,7 +36,8 @@ const BUSY: Setting = Setting {
 const TURN: Duration = Duration::from_millis(200);
 const SIZES: [u64; 2] = [100_000, 1_000_000];
 
-/// A subject whose processor time counts for the whole round, so that work which it puts off counts too.
+/// A subject whose processor time counts for the whole round, so that work which it puts off counts
+/// too.
 struct Contender<'a> {
     name: &'a str,
     against: Vec<&'a str>,
@@ -95,7 +96,8 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         &Rule::With(json!({"execution": "detached_direct"})),
     )?;
 
-    // The floor of a detached execution: the filter and Redis, without the access logs and the handling of headers that `run` adds.
+    // The floor of a detached execution: the filter and Redis, without the access logs and the
+    // handling of headers that `run` adds.
     let rule = json!({"execution": "detached", "lock_ttl": "60s"});
     let variants = [
         Variant::plain(),
@@ -275,7 +277,8 @@ impl<'a> Contender<'a> {
     }
 }
 
-/// Prints and returns each contender's medians, and those of its ratios to those that it stands against.
+/// Prints and returns each contender's medians, and those of its ratios to those that it stands
+/// against.
 fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     let mut rounds: Vec<Vec<Each>> = Vec::new();
     let mut rates: Vec<Vec<f64>> = vec![Vec::new(); contenders.len()];

@@ -1,5 +1,5 @@
-//! Envoy's CPU time after `--into`, against the same file without the filter. With `OLD_COMMAND`, also
-//! that of another build, and of both under `run`.
+//! Envoy's CPU time after `--into`, against the same file without the filter. With `OLD_COMMAND`,
+//! also that of another build, and of both under `run`.
 
 use std::path::{Path, PathBuf};
 
@@ -86,7 +86,8 @@ fn under_run(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
         Instance::start(bench, "old", old, &Rule::Default, &[], None)?,
         Instance::start(bench, "new", new, &Rule::Default, &[], None)?,
     ];
-    // The command's own time doesn't count, because `make compat` builds a release without optimization.
+    // The command's own time doesn't count, because `make compat` builds a release without
+    // optimization.
     let payments = instances.each_ref().map(|instance| Subject {
         against: "old".to_owned(),
         processes: instance.envoy(),

@@ -1,4 +1,5 @@
-//! Our store without an Envoy in front, as the hand-written one is measured: `serve-store`, and clients that only claim and complete.
+//! Our store without an Envoy in front, as the hand-written one is measured: `serve-store`, and
+//! clients that only claim and complete.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -75,7 +75,8 @@ pub fn thread_time(pid: u32, name: &str) -> Duration {
     named.map(|thread| on_processor(&thread.path())).sum()
 }
 
-/// The processor time of a server and its children, also of those that have ended, such as PostgreSQL's vacuum.
+/// The processor time of a server and its children, also of those that have ended, such as
+/// PostgreSQL's vacuum.
 pub fn with_children(pid: u32) -> Duration {
     let stat = read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // `cutime` and `cstime`.

@@ -1,7 +1,8 @@
 //! The size of a record in a PostgreSQL whose records expire as fast as they arrive.
 //!
-//! Time is compressed: records live for seconds, and autovacuum looks every second instead of every minute. So the dead rows
-//! between two vacuums are a larger share of the table than with the defaults.
+//! Time is compressed: records live for seconds, and autovacuum looks every second instead of every
+//! minute. So the dead rows between two vacuums are a larger share of the table than with the
+//! defaults.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

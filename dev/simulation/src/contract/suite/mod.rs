@@ -1,7 +1,7 @@
 //! The store contract as a list of cases: the same list runs against every store.
 //!
-//! Each case gets a [`Subject`], uses fresh keys and advances time itself. It needs no existing data, so the list
-//! can run repeatedly against one store.
+//! Each case gets a [`Subject`], uses fresh keys and advances time itself. It needs no existing
+//! data, so the list can run repeatedly against one store.
 
 // The modules below see this macro only because it comes first.
 macro_rules! cases {

@@ -1,8 +1,8 @@
 //! A fake host that imitates Envoy, and fails the test where Envoy would trap, hang or lose data.
 //!
-//! [`FakeHost`] is what the worker calls. If the worker resumes a request that it doesn't hold, for example, the test panics. If a test
-//! puts [`Call::Body`] into [`FakeHost::refused`], each read of a body returns an error. The rules for bodies, callouts and headers
-//! have a file each.
+//! [`FakeHost`] is what the worker calls. If the worker resumes a request that it doesn't hold, for
+//! example, the test panics. If a test puts [`Call::Body`] into [`FakeHost::refused`], each read of
+//! a body returns an error. The rules for bodies, callouts and headers have a file each.
 
 mod bodies;
 mod callouts;
@@ -34,7 +34,8 @@ use super::{Answer, Memory};
 use crate::fake_cas::FakeCas;
 
 const BAD_ARGUMENT: HostError = HostError(2);
-/// Envoy runs the replies and resumes of a callback recursively, and V8's stack overflows beyond this.
+/// Envoy runs the replies and resumes of a callback recursively, and V8's stack overflows beyond
+/// this.
 const MAX_ACTIONS: usize = 300;
 
 /// A kind of host call that a test can make fail.

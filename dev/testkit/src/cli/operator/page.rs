@@ -52,7 +52,8 @@ impl Page {
         text_of(self.element(id))
     }
 
-    /// The records that the element with this id links to, in order, by their keys under the default prefix.
+    /// The records that the element with this id links to, in order, by their keys under the
+    /// default prefix.
     #[track_caller]
     pub fn records(&self, id: &str) -> Vec<String> {
         let links = self.element(id).split("href=\"/records/").skip(1);

@@ -1,4 +1,5 @@
-//! The endpoint for `settle`'s status queries. It checks each signature with a different library than the command uses.
+//! The endpoint for `settle`'s status queries. It checks each signature with a different library
+//! than the command uses.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};

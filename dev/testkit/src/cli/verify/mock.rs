@@ -1,4 +1,5 @@
-//! A mock of a third-party server that accepts idempotency keys. Words in the path select its faults.
+//! A mock of a third-party server that accepts idempotency keys. Words in the path select its
+//! faults.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -11,7 +11,8 @@ use serde_json::Value;
 /// Long enough to hang up on, and to overlap with.
 pub const WORK: Duration = Duration::from_millis(400);
 
-/// Runs `verify` with a curl command line and further arguments. Returns the exit code and the report.
+/// Runs `verify` with a curl command line and further arguments. Returns the exit code and the
+/// report.
 pub type Verifier = fn(&str, &[&str]) -> (i32, Value);
 
 pub struct Service {
@@ -62,7 +63,8 @@ impl Service {
         );
     }
 
-    /// Runs `verify`, and asserts that it keeps to its bound. `COUNT` stands for the arguments of the counter.
+    /// Runs `verify`, and asserts that it keeps to its bound. `COUNT` stands for the arguments of
+    /// the counter.
     pub fn verify(&self, curl: &str, more: &[&str]) -> Run {
         let url = format!("http://{}/", self.counter.addr());
         let count = [

@@ -12,7 +12,8 @@ use crate::{End, Protocol, RawReply, Reply, Request, unique_key};
 /// Above the limits of every first listener and cluster that the table meets.
 const TOO_MANY_BYTES: usize = 128 * 1024;
 const TOO_MANY_LINES: usize = 2048;
-/// HPACK's Huffman code doesn't shorten this letter, so a header is as large on an HTTP/2 hop as it is here.
+/// HPACK's Huffman code doesn't shorten this letter, so a header is as large on an HTTP/2 hop as it
+/// is here.
 const INCOMPRESSIBLE: &str = "X";
 
 #[derive(Clone)]
@@ -31,7 +32,8 @@ pub(super) enum Expectation {
     LikePlainEnvoy,
     /// Like plain Envoy, except that this header of the request or the response may get lost.
     Loses(&'static str),
-    /// Like plain Envoy, or 400 `invalid-request` before the claim, from a rule that has to parse the authority.
+    /// Like plain Envoy, or 400 `invalid-request` before the claim, from a rule that has to parse
+    /// the authority.
     MayBeRefused,
     /// The client gets an error in place of a part of the response, and its retry gets 424.
     Truncated,
@@ -88,7 +90,8 @@ impl Case {
     }
 }
 
-/// Every case that `service` can take part in, over both protocols. `plain` is asked for its limits.
+/// Every case that `service` can take part in, over both protocols. `plain` is asked for its
+/// limits.
 pub(super) async fn all(plain: SocketAddr, service: &Service) -> Vec<Case> {
     let mut cases = Vec::new();
 

@@ -1,4 +1,5 @@
-//! A table of unusual requests and responses, each sent beside another caller's running payment and compared with plain Envoy.
+//! A table of unusual requests and responses, each sent beside another caller's running payment and
+//! compared with plain Envoy.
 //!
 //! The proxy needs one worker, and a detached rule for [`PATH`] that is scoped by `x-account-id`.
 
@@ -35,12 +36,14 @@ pub const RULES: &str = "rules:
   on_abandoned: retain
 ";
 
-/// Envoy's default `delayed_close_timeout`, by which HTTP/1.1 would delay the end of a truncated response.
+/// Envoy's default `delayed_close_timeout`, by which HTTP/1.1 would delay the end of a truncated
+/// response.
 const DELAYED_CLOSE: Duration = Duration::from_secs(1);
 /// A busy machine can delay one exchange as much, but hardly this many.
 const MAX_TIMINGS: usize = 5;
 
-/// Asserts that no case harms the other payment, and that each ends as in `bootstrap` without the filter.
+/// Asserts that no case harms the other payment, and that each ends as in `bootstrap` without the
+/// filter.
 pub async fn assert_like_plain_envoy(proxy: SocketAddr, bootstrap: Value, service: &Service) {
     let is_native = bootstrap.to_string().contains("dynamic_module_config");
     let mut faults = Vec::new();
@@ -48,7 +51,8 @@ pub async fn assert_like_plain_envoy(proxy: SocketAddr, bootstrap: Value, servic
     for (case, mut expected) in on_plain_envoy(bootstrap, service).await {
         let mut trial = Trial::run(proxy, service, &case).await;
         if is_native {
-            // Envoy appends its own address to each request of a native module: docs/reference/native.md.
+            // Envoy appends its own address to each request of a native module:
+            // docs/reference/native.md.
             trial.observation.forget_request_header("x-forwarded-for");
             expected.forget_request_header("x-forwarded-for");
         }
@@ -89,7 +93,8 @@ pub async fn assert_harmless(proxy: SocketAddr, bootstrap: Value, service: &Serv
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-/// Sends each unusual request once over both protocols, as a caller of its own, whatever becomes of it.
+/// Sends each unusual request once over both protocols, as a caller of its own, whatever becomes of
+/// it.
 pub async fn send_requests(proxy: SocketAddr) {
     for case in cases::requests() {
         let request = case.request.without("x-account-id").account("unusual");
@@ -99,7 +104,8 @@ pub async fn send_requests(proxy: SocketAddr) {
     }
 }
 
-/// Lets the first listener accept more than Envoy's defaults do: larger and more headers, any method, and trailers.
+/// Lets the first listener accept more than Envoy's defaults do: larger and more headers, any
+/// method, and trailers.
 pub fn relax_listener(bootstrap: &mut Value) {
     let settings = json!({
         "max_request_headers_kb": 96,
@@ -128,7 +134,8 @@ pub fn widen_shipped_rules(bootstrap: &mut Value) {
     );
 }
 
-/// The cases with their results. One for which the first listener's codec closes the connection reaches no filter, and is left out.
+/// The cases with their results. One for which the first listener's codec closes the connection
+/// reaches no filter, and is left out.
 async fn on_plain_envoy(bootstrap: Value, service: &Service) -> Vec<(Case, Observation)> {
     let plain = Envoy::shipped(without_filter(bootstrap))
         .native(false)

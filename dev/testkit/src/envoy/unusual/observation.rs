@@ -8,7 +8,8 @@ use super::{Service, raw_head};
 use crate::client::message::HeaderLine;
 use crate::{ClientError, Protocol, Response, Seen, refusal, send_once};
 
-/// Headers that are new in each exchange, frame a body, come from the filter, or are documented to differ in a detached execution.
+/// Headers that are new in each exchange, frame a body, come from the filter, or are documented to
+/// differ in a detached execution.
 const INCOMPARABLE: [&str; 9] = [
     "content-length",
     "date",
@@ -126,7 +127,8 @@ impl Differences {
             plain.trailers.as_deref().unwrap_or_default(),
         );
 
-        // A detached response arrives as a whole, so it may have a length where the service gave none.
+        // A detached response arrives as a whole, so it may have a length where the service gave
+        // none.
         let length = own.header("content-length");
         let is_added =
             plain.header("content-length").is_none() && length == Some(&own.body.len().to_string());

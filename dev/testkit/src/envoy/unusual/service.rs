@@ -1,4 +1,5 @@
-//! The service behind the table: it holds one caller's payment, and gives all others the response of the current case.
+//! The service behind the table: it holds one caller's payment, and gives all others the response
+//! of the current case.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

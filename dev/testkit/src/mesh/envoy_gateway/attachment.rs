@@ -5,7 +5,8 @@ use serde_json::Value;
 use crate::mesh::fields::{known, list, name, namespace, text, unknown};
 use crate::mesh::kubernetes::Cluster;
 
-/// [Selector] The `spec` of the Gateway's `EnvoyProxy`, or null. The class is taken to have none, so `mergeType` changes nothing.
+/// [Selector] The `spec` of the Gateway's `EnvoyProxy`, or null. The class is taken to have none,
+/// so `mergeType` changes nothing.
 pub fn envoy_proxy<'a>(cluster: &'a Cluster, gateway: &'a Value) -> &'a Value {
     let infrastructure = &known(
         &gateway["spec"],

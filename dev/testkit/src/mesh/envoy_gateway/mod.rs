@@ -1,4 +1,5 @@
-//! Envoy Gateway: what it makes of a Gateway with one HTTP listener, of its routes and of their policies.
+//! Envoy Gateway: what it makes of a Gateway with one HTTP listener, of its routes and of their
+//! policies.
 
 mod attachment;
 mod extensions;

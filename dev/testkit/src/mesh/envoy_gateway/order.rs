@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use crate::mesh::fields::{known, text};
 use crate::mesh::xds::{authorization, http_filter};
 
-/// [Order] [Order among extensions] Adds RBAC, a compressor and the router to the extensions, and applies `filterOrder`.
+/// [Order] [Order among extensions] Adds RBAC, a compressor and the router to the extensions, and
+/// applies `filterOrder`.
 pub fn sorted(mut filters: Vec<Value>, has_grpc: bool, filter_order: &[Value]) -> Vec<Value> {
     filters.sort_by_key(|filter| {
         let name = text(&filter["name"]);

@@ -48,7 +48,8 @@ pub fn is_in_root(resource: &Value) -> bool {
     namespace(resource) == ROOT_NAMESPACE
 }
 
-/// The model has no identities and no narrowed scopes, so it accepts these resources only for other pods.
+/// The model has no identities and no narrowed scopes, so it accepts these resources only for other
+/// pods.
 pub fn refuse_unmodelled_policies(cluster: &Cluster, workload: &Workload) {
     for policy in cluster.all("AuthorizationPolicy PeerAuthentication Sidecar") {
         let spec = &policy["spec"];

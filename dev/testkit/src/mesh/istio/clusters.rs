@@ -61,7 +61,8 @@ pub fn inbound(cluster: &Cluster, workload: &Workload) -> String {
     }
 }
 
-/// A network filter in the place of iptables: only the client's connection knows where a sidecar's inbound cluster leads.
+/// A network filter in the place of iptables: only the client's connection knows where a sidecar's
+/// inbound cluster leads.
 pub fn original_destination(cluster: &Cluster, workload: &Workload) -> Option<Value> {
     (workload.role == Role::Sidecar).then(|| {
         let pod = cluster.endpoints(&host(served(cluster, workload)))[0];
@@ -75,7 +76,8 @@ pub fn original_destination(cluster: &Cluster, workload: &Workload) -> Option<Va
     })
 }
 
-/// Behind iptables, the local address of a sidecar's connection is the pod's, and not that of the listener.
+/// Behind iptables, the local address of a sidecar's connection is the pod's, and not that of the
+/// listener.
 pub fn restore_local_address(cluster: &Cluster, workload: &Workload, listener: &mut Value) {
     if workload.role != Role::Sidecar {
         return;

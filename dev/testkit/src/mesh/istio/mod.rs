@@ -106,7 +106,8 @@ fn http_filters(role: Role, plugins: &[plugins::Plugin]) -> Vec<Value> {
     .concat()
 }
 
-/// [Buffers] The listener's buffer and the window of an HTTP/2 stream, unless they are Envoy's defaults.
+/// [Buffers] The listener's buffer and the window of an HTTP/2 stream, unless they are Envoy's
+/// defaults.
 fn limits(role: Role, settings: &Value) -> (Option<u64>, Option<u64>) {
     known(
         settings,

@@ -1,4 +1,5 @@
-//! Deploys of gunicorn through the restart script, while clients that give up after two quick retries keep ordering.
+//! Deploys of gunicorn through the restart script, while clients that give up after two quick
+//! retries keep ordering.
 
 mod nested_call;
 mod unpaused;

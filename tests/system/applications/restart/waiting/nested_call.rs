@@ -1,4 +1,5 @@
-//! A handler charges, calls a covered endpoint of its own paused cluster, and passes that 503 on with its headers.
+//! A handler charges, calls a covered endpoint of its own paused cluster, and passes that 503 on
+//! with its headers.
 
 use serde_json::json;
 use testkit::{Request, refusal};

@@ -107,7 +107,8 @@ mod longest {
         }
     }
 
-    /// The loop begins amid the load, and outlasts the wait. So orders are blocked, with or without it.
+    /// The loop begins amid the load, and outlasts the wait. So orders are blocked, with or without
+    /// it.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_sudden_and_long_crash_loop_runs_nothing_twice() {
         for rule_patch in [waiting(), json!({})] {

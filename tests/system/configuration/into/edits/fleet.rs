@@ -55,7 +55,8 @@ impl Fleet {
         }
     }
 
-    /// Sends a payment to the file with this index, until it gets a final answer. Returns the status.
+    /// Sends a payment to the file with this index, until it gets a final answer. Returns the
+    /// status.
     pub async fn pay(&self, index: usize, payment: &Payment<'_>) -> u16 {
         let address = match index.checked_sub(1) {
             Some(index) => self.ports[index].addr(),

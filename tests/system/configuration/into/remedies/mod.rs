@@ -1,4 +1,5 @@
-//! Follows each remedy that `--into` and `validate` print for a bootstrap, as the files in `rows/` say.
+//! Follows each remedy that `--into` and `validate` print for a bootstrap, as the files in `rows/`
+//! say.
 //!
 //! Each [`Row`] has a mistake, the message that it causes, and the change that the message advises.
 //! With that change, the message must disappear, and no new one may appear.

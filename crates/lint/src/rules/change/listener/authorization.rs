@@ -50,7 +50,8 @@ pub fn settings(filter: &FrontFilter<'_>, dependencies: &Dependencies) -> Value 
     for pointer in WITHOUT_EFFECT {
         remove_field(config, pointer);
     }
-    // With `failure_mode_allow`, a request whose answer is late passes without the server's headers.
+    // With `failure_mode_allow`, a request whose answer is late passes without the server's
+    // headers.
     if !may_be_on(config, "/failure_mode_allow") {
         for pointer in PATIENCE {
             remove_field(config, pointer);

@@ -34,7 +34,8 @@ impl Chains {
         Self { conditions, known }
     }
 
-    /// The index of the chain at a place below the listener, such as `.filter_chains[1].filters[0]`.
+    /// The index of the chain at a place below the listener, such as
+    /// `.filter_chains[1].filters[0]`.
     pub fn index_at(&self, place: &str) -> Option<usize> {
         let field = place.trim_start_matches('.').split('.').next()?;
         if field.starts_with("default") {

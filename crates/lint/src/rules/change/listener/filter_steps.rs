@@ -145,7 +145,8 @@ fn writable_metadata(filter: &FrontFilter<'_>) -> &'static [&'static str] {
     }
 }
 
-/// How the rules depend on the parts that a filter's settings or scripts write, or on `other_parts`.
+/// How the rules depend on the parts that a filter's settings or scripts write, or on
+/// `other_parts`.
 fn dependency_on_written_parts(
     filter: &FrontFilter<'_>,
     other_parts: &[&str],
@@ -200,8 +201,8 @@ fn needed_settings(filter: &FrontFilter<'_>, dependencies: &Dependencies) -> Val
     entry
 }
 
-/// The earlier value of a header that `jwt_authn` replaces doesn't matter, unless a route matches on
-/// it: Envoy chooses the route before any filter runs.
+/// The earlier value of a header that `jwt_authn` replaces doesn't matter, unless a route matches
+/// on it: Envoy chooses the route before any filter runs.
 fn forget_replaced_headers(
     manifest: &Manifest,
     filter: &FrontFilter<'_>,
@@ -239,7 +240,8 @@ fn add_reads(filter: &FrontFilter<'_>, dependency: Dependency, dependencies: &mu
     }
 }
 
-/// The dependency that version 0.8.0 assumed for this filter, and so for all filters in front of it.
+/// The dependency that version 0.8.0 assumed for this filter, and so for all filters in front of
+/// it.
 fn legacy_dependency(
     filter: &FrontFilter<'_>,
     dependency: Option<Dependency>,

@@ -1,5 +1,5 @@
-//! Lists the parts of a request by which Envoy chooses between the covered routes. They matter where
-//! those routes treat a request differently.
+//! Lists the parts of a request by which Envoy chooses between the covered routes. They matter
+//! where those routes treat a request differently.
 
 use std::collections::BTreeSet;
 

@@ -113,7 +113,8 @@ pub fn scope_has_header_from_claim(
     false
 }
 
-/// The headers of scopes and keys, each with its readers. The one whose records live longest is first.
+/// The headers of scopes and keys, each with its readers. The one whose records live longest is
+/// first.
 fn readers(config: &Config) -> BTreeMap<(Input, String), Vec<&Rule>> {
     let mut rules: Vec<&Rule> = config.enforced_rules().collect();
     rules.sort_by_key(|rule| record_life(rule).0);

@@ -54,8 +54,8 @@ impl Step {
     }
 }
 
-/// What ECDS delivers for a filter, or for those inside it. Each is `None` if the files lack it, and
-/// so differs from whatever the other version shows.
+/// What ECDS delivers for a filter, or for those inside it. Each is `None` if the files lack it,
+/// and so differs from whatever the other version shows.
 pub fn discovered_settings(manifest: &Manifest, filter: &Node) -> Vec<Option<Value>> {
     let names = find_all([filter], |node| {
         node.get("config_discovery").and(node.text_field("name"))

@@ -204,8 +204,8 @@ fn manager_steps(manager: &Node, dependencies: &Dependencies) -> Vec<Step> {
     steps
 }
 
-/// Makes the step of a listener filter or a network filter, and adds what that may read to `dependencies`
-/// if it matters.
+/// Makes the step of a listener filter or a network filter, and adds what that may read to
+/// `dependencies` if it matters.
 fn connection_filter_step(
     manifest: &Manifest,
     filter: &Node,

@@ -66,9 +66,9 @@ pub struct Caller<'v> {
 }
 
 impl Verifier {
-    /// `config` is `None` if requests with any path may be covered, and `route_settings` if the files
-    /// lack the routes. Returns `None` for any other filter, for one with unknown settings, and
-    /// if the files show no requirement for a covered request.
+    /// `config` is `None` if requests with any path may be covered, and `route_settings` if the
+    /// files lack the routes. Returns `None` for any other filter, for one with unknown settings,
+    /// and if the files show no requirement for a covered request.
     pub fn new(
         filter: HttpFilter<'_>,
         config: Option<&Config>,
