@@ -46,3 +46,16 @@ jobs:
         run: make test-rest
       - if: matrix.part == 'test-repeats'
         run: make test-repeats
+
+  # Users build with whatever Rust rustup installs, and a new one may link the module differently.
+  newest-rust:
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:bookworm
+      options: --init
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make run ONCE=1
+      - run: make test
