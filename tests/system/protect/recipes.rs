@@ -136,7 +136,7 @@ async fn the_warning_about_inline_rules_is_true_for_each_rule() {
 
     let service = FakeService::start().await;
     let envoy = folder.start_envoy(&service).await;
-    let event = Request::post("/webhooks/github").header("x-github-delivery", &unique_key());
+    let event = Request::post("/webhooks/github").header("x-github-delivery", unique_key());
     assert_eq!(status_after_leaving(&envoy, &service, &event).await, 200);
     assert_eq!(service.executions(|seen| seen.path == event.path), 2);
 
