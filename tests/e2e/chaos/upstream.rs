@@ -155,7 +155,7 @@ impl Upstream {
     /// Uses up one of the `armed` traps, and returns whether there was one.
     fn traps(&self) -> bool {
         self.armed
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |armed| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |armed| {
                 armed.checked_sub(1)
             })
             .is_ok()

@@ -92,7 +92,7 @@ impl Usage {
         let add = |total: u64| total.checked_add(amount).filter(|total| *total <= limit);
         let added = self
             .total
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         if added.is_err() {
             return Err(full);
         }

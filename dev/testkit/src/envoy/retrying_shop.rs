@@ -440,7 +440,7 @@ impl RefusingService {
         let runs = Arc::clone(&executions);
         let server = frames::start(move |stream| {
             if refusals
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
                     left.checked_sub(1)
                 })
                 .is_ok()
