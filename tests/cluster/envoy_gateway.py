@@ -6,13 +6,16 @@ import shlex
 import uuid
 
 from cases import RELEASED, WITH_GRPC
-from namespace import NOT_PORTABLE
+from namespace import CHART_PAGE, NOT_PORTABLE, PAID, QUICK
 from operations import NAME, Operations
 from recoveries import CONTROLLER, SYSTEM
 from shadow import Shadow
 from shell import expect, until
 
 TEAM_HOST = "team.example.com"
+# The payment met the stopping pod on an open connection. Its client doesn't retry, but asks once more at the end.
+BLOCKED = ("503 and another 424, ran 0", "503 and another 424, ran 1")
+MOST_BLOCKED = 2
 
 POLICY = """
 apiVersion: gateway.envoyproxy.io/v1alpha1
@@ -84,6 +87,7 @@ class EnvoyGateway(Operations, Shadow):
             self.restart("deployment/payments")
             self.restart(CONTROLLER, SYSTEM)
         self.check_restarts()
+        self.check_only_pod_is_replaced()
         self.check_recoveries()
         self.check_store()
         self.check_module_change()
@@ -255,6 +259,18 @@ class EnvoyGateway(Operations, Shadow):
         self.report("a header of authentication leads to another route", "503, ran 0")
         self.run("kubectl delete securitypolicy,httproute,secret gold")
         until("the policy is gone", lambda: all(self.send()["status"] == 201 for _ in range(8)))
+
+    def check_only_pod_is_replaced(self):
+        self.run(self.service_step("idle-timeout") + self.service_step("routing-type", CHART_PAGE))
+
+        # The cluster IP leads to a stopping pod while there is no other. So only a start after its end makes payments wait.
+        case = "the service's only pod is replaced, with routingType: Service, and no client retries"
+        with self.single_replica(), self.load(case, QUICK, also=BLOCKED, patience=0) as ends:
+            self.scale_service(0)
+            self.scale_service(1)
+        expect(sum(ends.values()) - ends[PAID] <= MOST_BLOCKED, f"{case}: {ends}")
+
+        self.run(f"kubectl delete {self.idle_policy}")
 
     def check_grpc_and_named_routes(self):
         with_lua = f"{WITH_GRPC} --set envoyGateway.lua=true,envoyGateway.scheme=MatchBackend"

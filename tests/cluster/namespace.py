@@ -109,13 +109,13 @@ class Namespace:
         print(f"{self.name}: {case}: {text}", flush=True)
 
     @contextlib.contextmanager
-    def load(self, case, kinds=MIXED, also=(), after=25, rate=5, may_refuse=True):
+    def load(self, case, kinds=MIXED, also=(), after=25, rate=5, may_refuse=True, patience=90):
         """Pays `rate` times a second, and `after` times more at the end. Each payment must run once and end with 201, or as `also` says.
 
-        Yields a dict, which afterwards has how many payments came to each end.
+        A client retries for `patience` seconds. Yields a dict, which afterwards has how many payments came to each end.
         """
         final = {}
-        self.ask("start", url=f"{self.url}/payments", host=self.host, rate=rate, kinds=kinds)
+        self.ask("start", url=f"{self.url}/payments", host=self.host, rate=rate, kinds=kinds, patience=patience)
         self.ask("more", count=10)
         yield final
         self.ask("more", count=after)

@@ -1,5 +1,6 @@
 """The cases in which the service's pods are replaced or killed, with the guides' steps for them."""
 
+import contextlib
 import json
 import uuid
 
@@ -63,6 +64,17 @@ class Restarts(IdleConnections):
 
     def service_pods(self):
         return {pod["metadata"]["name"] for pod in self.pods_of(SERVICE)}
+
+    @contextlib.contextmanager
+    def single_replica(self):
+        replicas = len(self.service_pods())
+        self.scale_service(1)
+        yield
+        self.scale_service(replicas)
+
+    def scale_service(self, replicas):
+        self.run(f"kubectl scale {SERVICE} --replicas {replicas}")
+        self.settle(SERVICE)
 
     def roll_out_service(self, how, times, also=()):
         with self.load(f"{times} x a rollout of the service {how}", WITH_SLOW, also, rate=ROLLOUT_RATE):

@@ -1,11 +1,13 @@
 """The cases of a waypoint in Istio's ambient mode."""
 
 import json
+import re
 import uuid
 
-from cases import WITH_GRPC
+from cases import CUT_OFF, WITH_GRPC
 from istio import Istio
 from namespace import MALFORMED_KEY, QUICK
+from restarts import SERVICE
 from shell import expect, until
 
 GATEWAY = "gateways.gateway.networking.k8s.io/waypoint"
@@ -95,6 +97,8 @@ class Waypoint(Istio):
         self.check_rollout()
         with self.load("a rollout of the service"):
             self.restart("deployment/payments")
+        self.check_only_pod_is_replaced()
+        self.check_crashed_pod()
         self.check_store()
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc("http://payments:8082")
@@ -139,7 +143,11 @@ class Waypoint(Istio):
         expect(self.send(key=key)["status"] == 201, "the payment failed")
 
         gateway = json.loads(self.run(f"kubectl get {GATEWAY} -o json"))
-        self.run(f"kubectl delete {GATEWAY} --cascade=foreground")
+        selector = self.selector_of(self.proxies)
+        # With --cascade=foreground, the Gateway would stay for a while, and istiod would create its Deployment again.
+        self.run(f"kubectl delete {GATEWAY}")
+        until("the waypoint is gone", lambda: not self.run(f"kubectl get deployments,pods -l {selector} -o name"), 180)
+
         self.shell.apply(json.dumps({**gateway, "metadata": {"name": "waypoint"}, "status": {}}))
         self.run(f"kubectl wait --for create --timeout 1m {self.proxies}")
         self.settle(self.proxies)
@@ -148,6 +156,23 @@ class Waypoint(Istio):
         answer = self.send(key=key)
         expect((answer["status"], answer["runs"]) == (201, 1), f"a retry through the new waypoint: {answer}")
         self.report("the Gateway is deleted and applied again", "its pod has the module; the retry is replayed, ran 1")
+
+    def check_only_pod_is_replaced(self):
+        """Unlike a rollout, this leaves the Service without a ready pod. The example's `wait_for_service` bridges that time."""
+        with self.single_replica(), self.load("the service's only pod is replaced, and no client retries", QUICK, patience=0):
+            [pod] = self.service_pods()
+            self.run(f"kubectl delete pod {pod}")
+            self.settle(SERVICE)
+
+    def check_crashed_pod(self):
+        """Through the tunnel, a refused connection looks like a broken one, so payments that never ran may be blocked too."""
+        pod = min(self.service_pods())
+        with self.load("a pod of the service crashes beside a healthy one", QUICK, also=CUT_OFF):
+            # The container may end before `kill` does.
+            self.shell.attempt(f"kubectl exec {pod} -- kill -USR2 1")
+            self.run(f"""
+                kubectl wait --for 'jsonpath={{.status.containerStatuses[0].restartCount}}=1' --timeout 1m pod/{pod}
+                kubectl wait --for condition=Ready --timeout 2m pod/{pod}""")
 
     def check_headers(self):
         forged = {"x-idempotency-inbound-cluster": self.cluster(8081)}
@@ -190,11 +215,18 @@ class Waypoint(Istio):
         expect(seen.get("x-route") == "payments" and not own, f"{case}: {seen}")
         self.check_inline(self.url, case)
 
+    def inline_count(self):
+        [pod] = self.pods_of(self.proxies)
+        return sum(map(int, re.findall(r"(?m)^idempotency_detached_inline(?:\{.*\})? (\d+)$", self.metrics_of(pod))))
+
     def check_later_routes(self):
         with self.load("an HTTPRoute is added", QUICK):
             self.shell.apply(HTTP_ROUTE)
             self.await_route()
+        inline_before = self.inline_count()
         self.check_route("a Service with an HTTPRoute")
+        until("idempotency_detached_inline rises", lambda: self.inline_count() > inline_before, 30)
+        self.report("the metric of the alert IdempotencyRunsInline", "rises")
         self.run("kubectl delete -f -", HTTP_ROUTE)
         self.await_route(is_there=False)
 

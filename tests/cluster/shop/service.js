@@ -1,7 +1,7 @@
 // The service behind the filter. It reports each execution to the ledger before it does anything else.
 //
 // 8080 is HTTP/1.1, with ?delay=SECONDS, ?status=CODE and ?keepAlive=SECONDS. 8081 denies everything. 8082 is gRPC, with the delay in x-delay.
-// 8080 also answers the questions of `settle`. With STOPS_AT_ONCE, it takes no request after SIGTERM.
+// 8080 also answers the questions of `settle`. With STOPS_AT_ONCE, it takes no request after SIGTERM. SIGUSR2 makes it crash.
 const { createHmac, randomUUID } = require("node:crypto");
 const { once } = require("node:events");
 const http = require("node:http");
@@ -93,6 +93,9 @@ const unlessAborted = (handle) => (request, response) => handle(request, respons
 http.createServer({ keepAliveTimeout: 7_200_000 }, unlessAborted(serve)).listen(8080, "0.0.0.0");
 http.createServer((_, response) => response.writeHead(403).end()).listen(8081, "0.0.0.0");
 http2.createServer(unlessAborted(call)).listen(8082, "0.0.0.0");
+
+// As the first process of its container, it would ignore a SIGKILL from inside.
+process.on("SIGUSR2", () => process.exit(1));
 
 process.on("SIGTERM", async () => {
   isStopping = true;
