@@ -6,7 +6,7 @@ import shlex
 import uuid
 
 from cases import RELEASED, WITH_GRPC
-from namespace import CHART_PAGE, NOT_PORTABLE, PAID, QUICK
+from namespace import CHART_PAGE, NOT_PORTABLE, PAID
 from operations import NAME, Operations
 from recoveries import CONTROLLER, SYSTEM
 from shadow import Shadow
@@ -16,6 +16,8 @@ TEAM_HOST = "team.example.com"
 # The payment met the stopping pod on an open connection. Its client doesn't retry, but asks once more at the end.
 BLOCKED = ("503 and another 424, ran 0", "503 and another 424, ran 1")
 MOST_BLOCKED = 2
+# Payments that overlap would keep the stopping pod busy until it is killed.
+INSTANT = [{"delay": 0}]
 
 POLICY = """
 apiVersion: gateway.envoyproxy.io/v1alpha1
@@ -265,7 +267,7 @@ class EnvoyGateway(Operations, Shadow):
 
         # The cluster IP leads to a stopping pod while there is no other. So only a start after its end makes payments wait.
         case = "the service's only pod is replaced, with routingType: Service, and no client retries"
-        with self.single_replica(), self.load(case, QUICK, also=BLOCKED, patience=0) as ends:
+        with self.single_replica(), self.load(case, INSTANT, also=BLOCKED, patience=0) as ends:
             self.scale_service(0)
             self.scale_service(1)
         expect(sum(ends.values()) - ends[PAID] <= MOST_BLOCKED, f"{case}: {ends}")
