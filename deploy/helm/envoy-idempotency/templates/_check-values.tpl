@@ -233,11 +233,11 @@
 {{/* The bytes of a size of the filter or of Kubernetes, such as 1048576, "256 KB" or "2Mi". An "unlimited" body needs no buffer. */}}
 {{- define "idempotency.bytes" -}}
 {{- $text := toJson . | trimAll `"` | replace "unlimited" "0" | lower }}
-{{- if not (regexMatch `^[0-9]+(\.[0-9]+)?( ?([kmg]i?b?|b))?$` $text) }}
+{{- if not (regexMatch `^[0-9]+(\.[0-9]+)?( ?([kmgt]i?b?|b))?$` $text) }}
   {{- fail (printf "can't read the size %s: write a number of bytes, or one with a unit, such as 2Mi" (toJson .)) }}
 {{- end }}
-{{- $units := dict "" 1 "k" 1e3 "m" 1e6 "g" 1e9 "ki" 1024 "mi" 1048576 "gi" 1073741824 }}
-{{- mulf (regexFind "[0-9.]+" $text) (get $units (regexFind "[kmg]i?" $text)) | int64 }}
+{{- $units := dict "" 1 "k" 1e3 "m" 1e6 "g" 1e9 "t" 1e12 "ki" 1024 "mi" 1048576 "gi" 1073741824 "ti" 1099511627776 }}
+{{- mulf (regexFind "[0-9.]+" $text) (get $units (regexFind "[kmgt]i?" $text)) | int64 }}
 {{- end }}
 
 {{/* Takes a selector and labels. Not empty if the labels have all that the selector asks for. */}}
