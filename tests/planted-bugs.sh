@@ -86,7 +86,7 @@ unbound_callbacks() {
 
 remove_window() {
     edit src/store/redis/window.rs 'has_room || in_flight' "$1 || has_room || in_flight"
-    edit src/store/redis/scheduler.rs 'job.fit(room, context)' "job.fit(if $1 { 1 << 24 } else { room }, context)"
+    edit src/store/redis/scheduler.rs 'pending.fit(room, context)' "pending.fit(if $1 { 1 << 24 } else { room }, context)"
 }
 
 # The bugs that native tests catch share one build: `planted` is true for the one that PLANTED names.
