@@ -179,14 +179,22 @@ impl DeadCluster {
 
             // The text of a refusal names its record.
             if self.kind == Kind::Listener {
-                assert_eq!(response.text(), tried.text(), "{name}");
-                assert_eq!(
-                    response.header("grpc-message"),
-                    tried.header("grpc-message"),
-                    "{name}"
-                );
+                assert_eq!(reason_of(&response), reason_of(&tried), "{name}");
             }
         }
+    }
+}
+
+/// Envoy's reason for a failure, without the socket's error that versions before 1.38 append.
+fn reason_of(response: &Response) -> String {
+    let text = match response.header("grpc-message") {
+        Some(message) => message.to_owned(),
+        None => response.text(),
+    };
+
+    match text.split_once(", transport failure reason") {
+        Some((reason, _)) => reason.to_owned(),
+        None => text,
     }
 }
 
