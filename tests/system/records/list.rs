@@ -295,6 +295,17 @@ fn an_empty_store_is_an_empty_list() {
     assert_eq!(text.out, "");
 }
 
+#[test]
+fn an_empty_list_names_the_prefix_that_nobody_has_chosen() {
+    let redis = RedisServer::start();
+
+    let by_default = run(&["list", "--redis", &redis.url()]);
+    by_default.expect(0, "only records with the prefix idem: were searched");
+
+    let chosen = run(&["list", "--redis", &redis.url(), "--key-prefix", "shop:"]);
+    assert!(!chosen.err.contains("were searched"), "{}", chosen.err);
+}
+
 /// `make test-rest` leaves these tests to `make test-repeats`, because they take longest.
 mod longest {
     use super::*;

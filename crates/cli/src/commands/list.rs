@@ -165,6 +165,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             scanned.moved
         ));
     }
+    let is_default_prefix = args.key_prefix.is_none() && source.rules.is_none();
+    if scanned.records == 0 && is_default_prefix {
+        output.warn(&format!(
+            "only records with the prefix {prefix} were searched. If your settings have another key_prefix, add \
+             --config FILE or --key-prefix"
+        ));
+    }
     if listing.listed == 0
         && let Some(record_id) = &args.record_id
     {
