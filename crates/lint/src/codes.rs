@@ -218,7 +218,8 @@ codes! {
     DirectSkips = "direct-skips" {
         meaning: "A [direct execution](reference/execution.md#direct-execution) would skip a rewrite, a header change or \
             a choice of the host.",
-        remedy: "Remove that setting, or use `\"execution\": \"detached\"`, whose listener has the routes.",
+        remedy: "Use `\"execution\": \"detached\"`, whose listener has the routes. Remove the setting only if no \
+            request of the route needs it.",
     }
     DirectTarget = "direct-target" {
         meaning: "A client could choose the cluster or the host of a direct execution.",
@@ -576,8 +577,7 @@ codes! {
     }
     RedisUpstream = "redis-upstream" {
         meaning: "`redis_proxy` leads to no cluster.",
-        remedy: "Name the cluster of Redis in `prefix_routes.catch_all_route.cluster`, or in a route whose \
-            prefix matches `store.redis.key_prefix`.",
+        remedy: "Name the cluster of Redis in `prefix_routes.catch_all_route.cluster`.",
     }
     RedisUrl = "redis-url" {
         meaning: "The setting belongs to the other module: `store.redis.url` is for the [native \
@@ -630,7 +630,8 @@ codes! {
     RouteRule = "route-rule" {
         meaning: "A route names a rule that doesn't exist, or the filter ignores the route's metadata because \
             `route_metadata` is false.",
-        remedy: "Name one of the configuration's rules, or remove `route_metadata` from the configuration.",
+        remedy: "Name one of the configuration's rules, or remove the route's metadata. If you remove \
+            `route_metadata` from the configuration instead, a route with `off: true` runs unprotected.",
     }
     RouteStale = "route-stale" {
         meaning: "[Another filter can change the route](reference/limits.md#other-filters-and-routes) after the route \
@@ -680,7 +681,8 @@ codes! {
     }
     RuleUnreachable = "rule-unreachable" {
         meaning: "An earlier rule covers all requests of this one.",
-        remedy: "Put the narrower rule first.",
+        remedy: "Put the narrower rule first. If the other rule already protects its requests, give the narrower \
+            rule the same scope, namespace and mode, or their retries run again.",
     }
     RuleUnrouted = "rule-unrouted" {
         meaning: "No route takes the requests of a rule. Or a mesh's execution listener names a \
@@ -690,7 +692,8 @@ codes! {
     }
     SamePrefix = "same-prefix" {
         meaning: "Two filters in one chain, or two releases of the chart, use the same key prefix in their store.",
-        remedy: "Give each its own `store.redis.key_prefix`.",
+        remedy: "Give each its own `store.redis.key_prefix`. With a new prefix, retries of earlier requests run \
+            again. So if the filters cover different requests, put their rules into one filter instead.",
     }
     ScopeForgeable = "scope-forgeable" {
         meaning: "The `scope` identifies the caller by a header that a client can set, so a client \
@@ -768,7 +771,8 @@ codes! {
     UpgradeFilters = "upgrade-filters" {
         meaning: "An entry of `upgrade_configs` has its own list of `filters`, without the \
             idempotency filter. A request with an `Upgrade` header therefore bypasses every rule.",
-        remedy: "Remove `filters` from the entry, or add the idempotency filter to that list.",
+        remedy: "Add the idempotency filter to that list, behind its authentication. Or remove `filters` from \
+            the entry, if `http_filters` has the same checks.",
     }
 }
 

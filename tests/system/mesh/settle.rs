@@ -96,7 +96,7 @@ async fn the_install_refuses_exactly_the_rules_whose_answers_settle_would_not_st
 fn rules_and_advice() -> Vec<(Value, Option<&'static str>)> {
     let header = |name: &str| json!({"header": name});
     let order = json!({"name": "order", "from": {"body": "/order_id"}});
-    let credential = Some("its caller is a credential");
+    let credential = Some("is a credential, which is never a label");
     #[rustfmt::skip]
     let rows = [
         (json!({}), None),

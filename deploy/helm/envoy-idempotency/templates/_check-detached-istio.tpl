@@ -67,7 +67,7 @@
 {{- $isLater := and (hasPrefix "UNSPECIFIED" ($spec.phase | default "UNSPECIFIED")) (le (int ($spec.priority | default 0)) (int $values.istio.priority)) }}
 {{- $isOutbound := and (ne $values.target "istio-gateway") $spec.match (not (regexMatch "SERVER|[{]\"ports" (toJson $spec.match))) }}
 {{- if and $isLater (not $isOutbound) (not (contains "\"NETWORK\"" (toJson $spec))) }}
-  {{- include "idempotency.addLoss" (append . (printf "it is behind the filter, and would be skipped. Give it a priority above %d" (add1 $values.istio.priority))) }}
+  {{- include "idempotency.addLoss" (append . (printf "it is behind the filter, and would be skipped. Give it a priority above %d, unless it changes a header of the scope or the key" (add1 $values.istio.priority))) }}
 {{- end }}
 {{- end }}
 
@@ -85,7 +85,7 @@
       (and (eq $operation "INSERT_AFTER") (not $beside))
       (and (has $operation (list "INSERT_BEFORE" "INSERT_AFTER")) (regexMatch $lastFilters $beside)) }}
     {{- if and (eq .applyTo "HTTP_FILTER") $isLater }}
-      {{- include "idempotency.addLoss" (append $ "it is behind the filter, and would be skipped. Insert it with INSERT_FIRST, or next to a filter of authorization") }}
+      {{- include "idempotency.addLoss" (append $ "it is behind the filter, and would be skipped. Insert it with operation: ADD and filterClass: AUTHZ, unless it changes a header of the scope or the key") }}
     {{- else if and (eq .applyTo "CLUSTER") $isGateway }}
       {{- include "idempotency.checkClusterPatch" (list $scan (index $ 1) .patch) }}
     {{- else if has .applyTo (list "HTTP_ROUTE" "VIRTUAL_HOST" "ROUTE_CONFIGURATION") }}

@@ -133,7 +133,7 @@ Takes the scan, a mapping and a rule. Not empty if a route takes the rule's path
       {{- range include "idempotency.clientPaths" (list $ $mapping $rule) | fromJsonArray }}
         {{- if include "idempotency.isUncovered" (list $ $mapping $rule .) }}
           {{- $path := .path | default "/" }}
-          {{- $fault := printf "may rewrite %s to a covered path, which then runs unprotected, because the filter sees the client's path: add %s to `paths`" $path $path }}
+          {{- $fault := printf "may rewrite %s to a covered path, which then runs unprotected, because the filter sees the client's path: add %s to `paths`, or to a rule with the same settings if the covered path is in `filter.rules`" $path $path }}
           {{- with $mapping.inheritedFrom }}
             {{- $fault = printf "%s. It inherits the rewrite from %s" $fault . }}
           {{- end }}

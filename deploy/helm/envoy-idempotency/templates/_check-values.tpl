@@ -163,7 +163,7 @@
   {{- fail "by default Istio sends a gRPC call again after UNAVAILABLE or CANCELLED, though it may have run: give its routes `retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }`, and set `istio.hasSafeRetries` to true" }}
 {{- end }}
 {{- if and (eq $values.target "envoy-gateway") (contains "detached" $executions) (not $values.envoyGateway.lua) }}
-  {{- fail "set `envoyGateway.lua`, or give the gRPC rules `execution: inline`: without Lua, a detached call can't get its response" }}
+  {{- fail "set `envoyGateway.lua`, or give the gRPC rules `execution: inline`: without Lua, a detached call can't get its response. If no other rule is detached, remove `detached` and `routeTable` instead" }}
 {{- end }}
 {{- range $values.istio.grpcServices }}
   {{- if not (has . $values.detachedDirect) }}
@@ -201,7 +201,7 @@
 {{- end }}
 {{- range .Values.paths }}
   {{- if regexMatch "[{]|/:" . }}
-    {{- fail (printf "`paths` are compared as text, so %s would protect nothing: end it before the parameter, or write `filter.rules`" .) }}
+    {{- fail (printf "`paths` are compared as text, so %s would protect nothing: write a rule with `match.path.regex` in `filter.rules`. If you end the path before the parameter instead, every POST and PATCH below it needs a key" .) }}
   {{- end }}
 {{- end }}
 {{- $rules := include "idempotency.rules" . | fromJsonArray }}

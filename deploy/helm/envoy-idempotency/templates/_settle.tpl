@@ -60,7 +60,7 @@
 {{- $isCredential := printf `^[{]"(authorization|cookie)":|"header":"%s"|"property":\["request"(\]|,"headers"(\]|,"%s"))` $credential $credential }}
 {{- range ternary .scope list (kindIs "slice" .scope) }}
   {{- if regexMatch $isCredential (toJson . | lower) }}
-    {{- fail (printf "remove `settle`, or give the rule %v another `scope`: its caller is a credential, which is never a label, so no answer would be stored" $.name) }}
+    {{- fail (printf "remove `settle`: the caller of the rule %v is a credential, which is never a label, so no answer would be stored. With another `scope`, retries of earlier requests run again, so that change needs planned downtime (docs/operate/upgrade.md#planned-downtime)" $.name) }}
   {{- else if not (hasPrefix `{"constant":` (toJson .)) }}
     {{- $needed = list "key" "caller" }}
   {{- end }}
@@ -69,6 +69,6 @@
   {{- $needed = without $needed . }}
 {{- end }}
 {{- if $needed }}
-  {{- fail (printf "add %s to the `labels` of the rule %v, or of `filter.defaults`: `settle` would store no answer. If the caller is a secret such as an API key, remove `settle` instead, because labels are readable in the store" (join " and " $needed) .name) }}
+  {{- fail (printf "add %s to the `labels` of the rule %v, or of `filter.defaults` if the rule has none: `settle` would store no answer. If the caller is a secret such as an API key, remove `settle` instead, because labels are readable in the store" (join " and " $needed) .name) }}
 {{- end }}
 {{- end }}

@@ -264,7 +264,11 @@ async fn the_filter_stays_on_its_routes_and_in_its_listener() {
     }
 
     assert_eq!(deployment.executions_after(&kept, &payment).await, 1);
-    assert_validate_advises(&deployment, &disabled, "remove the filter from the route's");
+    assert_validate_advises(
+        &deployment,
+        &disabled,
+        "remove the filter from typed_per_filter_config",
+    );
     send(&start(disabled).await, &payment).await;
     assert_eq!(deployment.service.executions_of("first"), 2);
 

@@ -91,10 +91,10 @@ fn advice_to_list_both(old: &Rule) -> String {
     let life = describe_life(old);
 
     format!(
-        "list the old sources ({}) together with the new sources in key.from. Once clients have \
-         stopped using the old sources, wait for {life}, and then remove those sources. This \
-         doesn't work for a request that has different keys in two sources. If your clients send \
-         such requests, {}",
+        "list the old sources ({}) together with the new sources in key.from, which replaces \
+         the setting `header`. Once clients have stopped using the old sources, wait for {life}, \
+         and then remove those sources. This doesn't work for a request that has different keys \
+         in two sources. If your clients send such requests, {}",
         places(old),
         downtime_advice(&life)
     )

@@ -21,7 +21,8 @@ pub fn compare(old: &Rule, new: &Rule) -> Option<Change> {
             "failed_ttl"
         };
         let advice = format!(
-            "set key.not_before in rule {} to the time of this change",
+            "set key.not_before in rule {} to the time of this change. A key from before that time gets 424 if it has \
+             no record, so first let your clients finish their operations",
             new.name
         );
         return Some(admits_old_keys(old, setting, "with a longer TTL", advice));

@@ -80,8 +80,8 @@ fn has_choice(position: FilterPosition<'_>, table: &Node, rules: &RuleSet<'_>) -
 /// What the route does, and how to undo it. `None` if a retry still finds its record.
 fn harm(choice: &Choice<'_>, old: &Rule, config: &Config) -> Option<(String, &'static str)> {
     let Choice::Rule(name) = choice else {
-        let undo = "remove the filter from the route's typed_per_filter_config, and remove `off` \
-            from the route's metadata";
+        let undo = "remove the filter from typed_per_filter_config of the route or its virtual \
+            host, and remove `off` from the route's metadata";
         return Some(("switches the filter off".to_owned(), undo));
     };
 

@@ -23,6 +23,7 @@ const SUBJECT: &str = "sub";
 const ACCEPT: &str =
     "accept this with the comment `# validate --allow scope-forgeable` in Envoy's file";
 const IS_SECRET: &str = "if the value is a secret such as an API key";
+const NEW_SCOPE: &str = "With a new scope, retries of earlier requests run again";
 const REMOVE_EARLY: &str = "remove the client's own header in early_header_mutation_extensions";
 
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
@@ -64,8 +65,9 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
                  balancer whose address is in internal_address_config",
             );
             advice = format!(
-                "{REMOVE_EARLY}, or remove internal_address_config. If no client's request comes \
-                 through such an address, {ACCEPT}"
+                "{REMOVE_EARLY}, or remove internal_address_config. Then a filter must set the \
+                 header, or every covered request gets 400. If your load balancer overwrites the \
+                 header, or no client's request comes through such an address, {ACCEPT}"
             );
         }
 
@@ -172,8 +174,9 @@ fn describe(
                  that caller's stored responses"
             ),
             format!(
-                "let your authentication set it, or use a claim of jwt_authn as the scope. If a \
-                 proxy that no client can bypass sets the header, or {IS_SECRET}, {ACCEPT}"
+                "let your authentication set it, or use a claim of jwt_authn as the scope. \
+                 {NEW_SCOPE}. If a proxy that no client can bypass sets the header, or \
+                 {IS_SECRET}, {ACCEPT}"
             ),
         ),
     })
@@ -227,9 +230,11 @@ pub fn check_public_address(
             Code::ScopeForgeable,
             ".scope",
             format!("every client that reaches {listen} can set {header}, and pose as another caller"),
-            "use a token's claim as the scope. If a proxy sets the header and is the only way to this address, name it in \
-             run.trusted_proxy or --trusted-proxy. If the value is a secret such as an API key, accept this with the comment \
-             `# validate --allow scope-forgeable`",
+            &format!(
+                "use a token's claim as the scope. {NEW_SCOPE}. If a proxy sets the header and is the only way to this \
+                 address, name it in run.trusted_proxy or --trusted-proxy. If the value is a secret such as an API key, \
+                 accept this with the comment `# validate --allow scope-forgeable`"
+            ),
         );
     }
 }

@@ -30,7 +30,8 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
          caller's retries can keep Redis so busy that other callers get 503",
         rule.name
     );
-    let advice = "set format: compact in store.redis, or lower max_response_body_bytes to 1MiB";
+    let advice = "set format: compact in store.redis, or lower max_response_body_bytes to 1MiB. \
+        The retry of a larger response then gets 409";
 
     // The file doesn't show whether a store service has Redis behind it.
     if redis.service.is_some() {

@@ -17,6 +17,10 @@ use super::path_mistakes::{self, PathMistake};
 use crate::codes::Code;
 use crate::report::Report;
 
+/// Ends each advice that moves requests from one rule to another.
+const KEEP_RECORDS: &str = "If another rule already protects these requests, give this \
+    one the same scope, namespace and mode, or their retries run again";
+
 /// Warns of rules with a mistyped method or path, and of those that get no requests because an
 /// earlier rule takes them all or no route does.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
@@ -129,7 +133,7 @@ fn warn_of_unreachable(rule: &Rule, earlier: &Rule, warnings: &mut RuleWarnings<
             "rule {} covers nothing: {} comes first and covers all of its requests",
             rule.name, earlier.name
         ),
-        "put the narrower rule first",
+        &format!("put the narrower rule first. {KEEP_RECORDS}"),
     );
 }
 
@@ -217,7 +221,8 @@ fn check_not_before(rule: &Rule, warnings: &mut RuleWarnings<'_>) {
 /// Warns of a path that matches hardly any request, and returns `false` in that case.
 fn check_path(rule: &Rule, paths: &PathSet, warnings: &mut RuleWarnings<'_>) -> bool {
     if let Some(PathMistake { message, advice }) = path_mistakes::find(&rule.matcher.path) {
-        warnings.add(Code::RulePath, ".match.path", message, advice);
+        let advice = format!("{advice}. {KEEP_RECORDS}");
+        warnings.add(Code::RulePath, ".match.path", message, &advice);
         return false;
     }
 

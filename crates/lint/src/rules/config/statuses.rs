@@ -78,7 +78,8 @@ fn find(config: &Config) -> Vec<Mistake> {
 fn advice(statuses: &StatusRules, pinned: &[u16]) -> String {
     let mut released = [statuses.release.as_slice(), pinned].concat();
     if pinned == TEMPORARY {
-        released.extend(TEMPORARY_SERVER_ERRORS);
+        let is_free = |status: &u16| !statuses.replay.contains(status);
+        released.extend(TEMPORARY_SERVER_ERRORS.into_iter().filter(is_free));
     }
     released.sort_unstable();
     released.dedup();

@@ -14,8 +14,8 @@ use super::rewrites;
 use crate::codes::Code;
 use crate::report::Report;
 
-const ADVICE: &str = "add the filter to this listener too, with the same rules and store, as \
-    `--into` does for each --listener (for `protect`, list the listener in envoy.listeners). Or \
+const ADVICE: &str = "add the filter to this listener too, with the same rules, store and vm_id, \
+    as `--into` does for each --listener (for `protect`, list the listener in envoy.listeners). Or \
     keep covered requests out of it";
 
 /// The clusters to which a listener may send covered requests.

@@ -80,8 +80,8 @@ fn check_filter(
 
     let advice = if is_authorization(effects) && change == Change::Unseen {
         format!(
-            "if your authorization server changes none of that, set decoder_header_mutation_rules: \
-             {{ disallow_system: true, allow_envoy: true }}. Otherwise {}",
+            "if your authorization server changes none of that, add disallow_system: true and \
+             allow_envoy: true to its decoder_header_mutation_rules. Otherwise {}",
             harm.advice()
         )
     } else {

@@ -7,6 +7,10 @@ use idempotency_model::envoy::{ConnectionManager, RouteTable};
 use crate::codes::Code;
 use crate::report::Report;
 
+/// Ends each advice to remove `header_prefix`.
+pub const WITHOUT_PREFIX: &str = "Without header_prefix, clients can send headers such as \
+    PREFIX-internal, so remove those that your service trusts in early_header_mutation_extensions";
+
 /// Reports the headers by which a client can choose one of the filter's clusters, or ask for
 /// retries.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
@@ -24,7 +28,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             (&prefix.path, prefix.node.span()),
             "the bootstrap has a header_prefix, so the filter doesn't remove the headers with \
              which an internal caller can ask Envoy for retries",
-            "remove header_prefix, or the listener's internal_address_config",
+            format!(
+                "remove header_prefix, or the listener's internal_address_config. {WITHOUT_PREFIX}"
+            ),
         );
     }
 }

@@ -31,7 +31,7 @@ fn check_for_enabling_route(
     report: &mut Report,
 ) {
     const MESSAGE: &str = "the filter is disabled, so every request runs unprotected unless its route enables the filter";
-    const ADVICE: &str = "remove `disabled` from the filter, or enable it in the typed_per_filter_config of the covered routes";
+    const ADVICE: &str = "remove `disabled` from the filter, or enable it in the typed_per_filter_config of the covered routes, by a FilterConfig with config: {}";
 
     let at = (position.manager.path(), entry.is_disabled_by_default().span);
     let tables = position.manager.possible_tables(position.manifest);

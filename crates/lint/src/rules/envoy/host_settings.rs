@@ -121,7 +121,8 @@ fn check_upgrades(
                 "this entry of upgrade_configs has its own list of filters, without the \
                  idempotency filter. A POST with an Upgrade header therefore reaches your service \
                  unprotected",
-                "remove filters from the entry, or add the idempotency filter to that list",
+                "add the idempotency filter to that list, behind its authentication. Or remove \
+                 filters from the entry, if http_filters has the same checks",
             );
         }
     }
@@ -215,7 +216,7 @@ fn check_failure_policy(
             } else {
                 "requests run unprotected while the filter's VM is down"
             },
-            "set failure_policy: FAIL_RELOAD (Istio: failStrategy: FAIL_RELOAD; Envoy Gateway: failOpen: false)",
+            "set failure_policy: FAIL_RELOAD, and remove any fail_open (Istio: failStrategy: FAIL_RELOAD; Envoy Gateway: failOpen: false)",
         );
     } else if policy != Some("FAIL_RELOAD") && can_reload {
         let location = if is_envoy_gateway {
@@ -240,6 +241,12 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
         value: known, span, ..
     } = settings.variable_names();
 
+    let variables = settings.variables_path().join(".");
+    let list = match filter.host {
+        Host::None | Host::Envoy => format!("{variables}.host_env_keys"),
+        Host::Istio | Host::EnvoyGateway => variables,
+    };
+
     for name in config.environment_variables() {
         if !known.contains(&name) {
             report.error(
@@ -249,7 +256,7 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
                     "the VM has no environment variable {name}, so the filter does not load{}",
                     did_you_mean(name, known.iter().copied())
                 ),
-                format!("list {name} in {}", settings.variables_path().join(".")),
+                format!("list {name} in {list}"),
             );
         }
     }

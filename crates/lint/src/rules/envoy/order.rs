@@ -204,7 +204,10 @@ fn check_jwt_claims(
                 "no provider of jwt_authn has payload_in_metadata: {key}, so the filter can't find \
                  the token's claims under the scope's metadata_key"
             ),
-            format!("set payload_in_metadata: {key}"),
+            format!(
+                "set payload_in_metadata: {key}. If the provider has another name there, write \
+                 that name as the scope's metadata_key instead, because other filters may read it"
+            ),
         );
     }
 }
@@ -234,10 +237,11 @@ pub fn check_pairs(loaded: &[(&Filter, Config)], report: &mut Report) {
                     (&filter.path, filter.plugin.span_at("store.redis.key_prefix")),
                     format!(
                         "two filters in one chain share the key prefix \"{}\": the second finds the claim of the first, and \
-                         every request is refused with 409",
+                         each request that both cover is refused with 409",
                         redis.key_prefix
                     ),
-                    "give each its own store.redis.key_prefix",
+                    "give each its own store.redis.key_prefix. With a new prefix, retries of earlier requests run \
+                     again. So if the filters cover different requests, put their rules into one filter instead",
                 );
             }
         }

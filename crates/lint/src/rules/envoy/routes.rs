@@ -201,7 +201,9 @@ impl Check<'_> {
                 Code::RouteRule,
                 (path, metadata.span()),
                 "the filter ignores this route's metadata, because route_metadata is false",
-                "remove route_metadata from the filter's configuration",
+                "remove this metadata from the route. If it should apply, remove route_metadata \
+                 from the filter's configuration instead. A route with off: true then runs \
+                 unprotected",
             );
         }
 

@@ -246,7 +246,8 @@ fn check_cluster(
             if settings.proxies.iter().any(|proxy| proxy.merges_gateways()) {
                 "move the cluster into the EnvoyProxy that has mergeGateways"
             } else {
-                "name it in infrastructure.parametersRef of the Gateway"
+                "name it in infrastructure.parametersRef of the Gateway. If the Gateway names another EnvoyProxy \
+                 there, copy the cluster and the filter's variables into that one instead, so that it keeps its settings"
             },
         );
     }

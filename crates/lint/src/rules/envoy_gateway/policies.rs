@@ -73,7 +73,7 @@ fn check_narrower<'m>(
             neighbor.policy.title()
         ),
         format!(
-            "add the filter's entries of {} to that policy",
+            "add the filter's entries of {} to that policy, behind any that authenticate",
             list.field()
         ),
     );

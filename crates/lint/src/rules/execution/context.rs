@@ -9,7 +9,8 @@ use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::listener_pair::ListenerPair;
 
-const INLINE: &str = "give the rule \"execution\": \"inline\"";
+const INLINE: &str = "give the rule \"execution\": \"inline\" and on_unknown: retain, so that a \
+    client's disconnect blocks its key";
 const GENERATE: &str =
     "generate the file again with `idempotency envoy-snippet --into` or `protect`";
 

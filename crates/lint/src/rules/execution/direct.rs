@@ -18,11 +18,12 @@ use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
 use crate::report::Report;
+use crate::rules::envoy::client_choices::WITHOUT_PREFIX;
 use crate::rules::envoy::reroute::{self, Rerouting};
 use crate::rules::mesh::matches::{http_rule_may_take, istio_route_may_take};
 
-const USE_LISTENER: &str =
-    "remove it, or use \"execution\": \"detached\", whose listener has the routes";
+const USE_LISTENER: &str = "use \"execution\": \"detached\", whose listener has the routes, or move a header change \
+    into a header_mutation filter in front. You can remove it only if no request of this route needs it";
 const REMOVE_INTERNAL: &str = "remove the header in the cluster's http_filters, as docs/reference/execution.md#direct-execution shows";
 
 /// Reports the filters, route settings and cluster settings that don't work with direct execution.
@@ -54,7 +55,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             Code::DirectPrefix,
             (&prefix.path, prefix.node.span()),
             "with a header_prefix, the filter recognises neither the service's responses nor the headers that ask for retries",
-            "remove it, or use another execution",
+            format!("remove it, or use another execution. {WITHOUT_PREFIX}"),
         );
     }
 

@@ -124,8 +124,8 @@ fn first_unmatched(routes: &RoutesByHost, counterparts: &RoutesByHost) -> Option
 /// Reports each filter behind the idempotency filter that the execution listener doesn't have with
 /// the same settings.
 fn check_filters(pair: &ListenerPair<'_>, main: ConnectionManager<'_>, report: &mut Report) {
-    const ADVICE: &str =
-        "put it in front of the idempotency filter, or into the execution listener too";
+    const ADVICE: &str = "put it in front of the idempotency filter, or into the execution listener too. If \
+        `protect` or `--into` wrote this file, add it to your original file instead, and generate the file again";
     let execution_filters = pair.execution.http_filters();
 
     for later in pair.later_filters() {

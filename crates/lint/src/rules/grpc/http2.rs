@@ -11,7 +11,9 @@ use crate::codes::Code;
 use crate::report::Report;
 
 const CODE: Code = Code::GrpcHttp2;
-const ADVICE: &str = "set explicit_http_config: { http2_protocol_options: {} }";
+const ADVICE: &str = "set explicit_http_config: { http2_protocol_options: {} } in the cluster's \
+    HttpProtocolOptions. If the cluster also leads to a service that speaks only HTTP/1.1, first give \
+    the gRPC calls their own route and cluster";
 /// Filters that turn a call into a request of HTTP/1.1.
 const BRIDGES: [&str; 2] = ["grpc_http1_reverse_bridge", "grpc_json_reverse_transcoder"];
 

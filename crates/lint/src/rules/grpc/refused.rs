@@ -8,7 +8,7 @@ use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet}
 use crate::codes::Code;
 use crate::report::Report;
 
-pub const ADVICE: &str = "set grpc: protect in the rule, or give the calls that need no key a rule with mode: \"off\" in front of it";
+pub const ADVICE: &str = "set grpc: protect in the rule, or give the calls that need no key a rule with mode: \"off\" and the same scope in front of it, and then allow this finding";
 /// The filters that make gRPC calls of other requests: a part of the name or type, and the code of
 /// the finding.
 const TRANSLATORS: [(&str, Code); 4] = [

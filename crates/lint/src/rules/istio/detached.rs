@@ -89,7 +89,7 @@ fn check_plugins<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, report: &mut 
             report_skipped(
                 plugin,
                 plugin.priority_location(),
-                "give it a higher priority than the body reader",
+                "give it the body reader's phase and a higher priority",
                 report,
             );
         }
@@ -114,7 +114,7 @@ fn check_patches(filter: Extension<'_>, is_inbound: bool, report: &mut Report) {
             report_skipped(
                 filter,
                 patch.operation_location(),
-                "insert it with INSERT_FIRST",
+                "insert it behind authentication, with operation: ADD and filterClass: AUTHZ",
                 report,
             );
         } else if is_inbound && patch.changes_what_a_route_sends() {
@@ -152,7 +152,10 @@ fn report_skipped(extension: Extension<'_>, at: Location<'_>, remedy: &str, repo
         Code::ExecuteFilters,
         at,
         message,
-        format!("{remedy}, {INLINE}"),
+        format!(
+            "{remedy}, {INLINE}. Don't move it if it changes a header of the scope or the key, or callers could get \
+             each other's responses"
+        ),
     );
 }
 

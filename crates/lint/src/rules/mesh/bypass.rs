@@ -181,7 +181,7 @@ fn warn(
         Cause::Displaced(policy) => (
             Code::Bypassed,
             format!("{} replaces the filter's", policy.title()),
-            "add the filter's entries to that policy, or narrow the route's matches",
+            "add the filter's entries to that policy, behind any that authenticate, or narrow the route's matches",
         ),
         Cause::OtherHosts => (
             hosts::CODE,

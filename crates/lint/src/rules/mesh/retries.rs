@@ -13,7 +13,8 @@ use crate::rules::resending::{MIRROR_ADVICE, MIRRORED};
 const CODE: Code = Code::RouteRetries;
 const MAY_HAVE_RUN: &str = "these retries may send a request again that the service has executed";
 const ON_GRPC_STATUS: &str = "resend a request if its response has the header grpc-status: 1 or 14, though the service may have executed it";
-const TRIGGERS: &str = "set retry.retryOn.triggers: [connect-failure, refused-stream] in a BackendTrafficPolicy, and trust_route_retries: true";
+const TRIGGERS: &str = "set retry.retryOn.triggers: [connect-failure, refused-stream] in a BackendTrafficPolicy. \
+    Also set trust_route_retries: true if all routes of the rule have such retries, and no client can send x-envoy-retry-on";
 
 /// What is wrong with a route or a policy, if it takes covered requests.
 pub struct Faults {
@@ -91,7 +92,8 @@ pub fn traffic_policy_faults(policy: BackendTrafficPolicy<'_>) -> Faults {
 }
 
 fn fault_of_retries(retries: &Located<UnsafeRetries>) -> Fault {
-    const ISTIO_ADVICE: &str = "set retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }, and trust_route_retries: true";
+    const ISTIO_ADVICE: &str = "set retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }. \
+        Also set trust_route_retries: true if all routes of the rule have such retries, and no client can send x-envoy-retry-on";
     const RULE_ADVICE: &str = "remove retry, which can't be limited to connect-failure and refused-stream: a BackendTrafficPolicy or a VirtualService can";
 
     let at = (retries.path.as_str(), retries.span);

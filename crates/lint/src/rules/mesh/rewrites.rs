@@ -151,7 +151,7 @@ fn warn(entry: &RouteEntry<'_>, client: &Paths, report: &mut Report) {
         Code::Bypassed,
         entry.location(),
         format!("{} may rewrite {path} to a covered path, which then runs unprotected: the filter sees the client's path{origin}", entry.resource.title()),
-        format!("cover {path} with a rule, in the chart by adding it to paths"),
+        format!("cover {path} with a rule that has the same methods and settings. In the chart, add it to paths if the covered path is there too"),
     );
 }
 

@@ -53,6 +53,9 @@ pub fn report_namespace(resource: Resource<'_>, target: Resource<'_>, report: &m
             resource.kind(),
             target.title()
         ),
-        format!("set namespace: {namespace}"),
+        format!(
+            "set namespace: {namespace}. If its targets are in several namespaces, give each namespace a copy with \
+             only its own targets"
+        ),
     );
 }

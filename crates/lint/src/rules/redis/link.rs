@@ -325,7 +325,7 @@ pub fn check_extension(manifest: &Manifest, at: (&str, Span), report: &mut Repor
         Code::InternalListener,
         at,
         "an internal listener needs the bootstrap extension envoy.bootstrap.internal_listener",
-        "add it to bootstrap_extensions (Envoy Gateway: EnvoyProxy spec.bootstrap; Istio: a BOOTSTRAP patch)",
+        "add it to bootstrap_extensions, as in envoy/redis.yaml (Envoy Gateway: EnvoyProxy spec.bootstrap; Istio: a BOOTSTRAP patch)",
     );
 }
 
@@ -362,7 +362,7 @@ fn check_proxy(
             Code::RedisUpstream,
             at,
             "redis_proxy has no catch_all_route: only keys with one of its prefixes reach Redis",
-            "set prefix_routes.catch_all_route.cluster, or a prefix that matches store.redis.key_prefix",
+            "set prefix_routes.catch_all_route.cluster",
         );
         return;
     };

@@ -69,7 +69,7 @@
   given: { manager: "upgrade_configs: [{ upgrade_type: websocket, filters: [{ name: envoy.filters.http.router }] }]" }
   then: { manager: "upgrade_configs: [{ upgrade_type: websocket }]" }
 - says: "[request-changed]"
-  remedy: "set decoder_header_mutation_rules: { disallow_system: true, allow_envoy: true }"
+  remedy: "add disallow_system: true and allow_envoy: true to its decoder_header_mutation_rules"
   given: { filters: "- { name: authz, typed_config: { '@type': $HTTP.ext_authz.v3.ExtAuthz, grpc_service: {} } }" }
   then: { filters: "- { name: authz, typed_config: { '@type': $HTTP.ext_authz.v3.ExtAuthz, grpc_service: {}, decoder_header_mutation_rules: { disallow_system: true, allow_envoy: true } } }" }
 - says: "[request-changed]"
@@ -137,6 +137,10 @@
   remedy: "write release_statuses: [401, 402, 407, 408, 421, 425, 429, 501, 503]"
   given: { rule: "release_statuses: [402]" }
   then: { rule: "release_statuses: [401, 402, 407, 408, 421, 425, 429, 501, 503]" }
+- says: "[rule-statuses]"
+  remedy: "write release_statuses: [401, 402, 407, 408, 421, 425, 429, 501]."
+  given: { rule: "release_statuses: [402]\nreplay_statuses: [2xx, 4xx, 503]" }
+  then: { rule: "release_statuses: [401, 402, 407, 408, 421, 425, 429, 501]\nreplay_statuses: [2xx, 4xx, 503]" }
 - says: "[rule-unchecked]"
   remedy: begin each regex with the text that sets it apart
   given: { rules: "- { name: r$N, match: { methods: [M$N], path: { regex: '/.*/$N' } }, scope: shared, mode: 'off' }" }
