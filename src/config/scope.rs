@@ -138,7 +138,7 @@ const UNSTABLE: &[(&[&str], &str, &str)] = &[
     (
         &["source.address", "source.port"],
         "the client's port is new with each connection",
-        "{\"header\": \"x-envoy-external-address\"} for the address alone",
+        "{\"header\": \"x-envoy-external-address\"} for the address alone, with use_remote_address: true in Envoy",
     ),
     (
         &["connection.id", "connection_id"],

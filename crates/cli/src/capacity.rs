@@ -123,8 +123,8 @@ pub fn lower_rate_warning(old: &Config, new: &Config, server: Server) -> Option<
         format!(
             "with this change, the store sustains {} new keys per second instead of {}. Above that rate, payments are \
              refused, or their responses are not stored for replay\n  -> if you need more, raise the store's limits, \
-             or shorten record_ttl. To get the values, repeat your `idempotency init` with --rate and --record-ttl, which \
-             leaves the file as it is. See docs/deploy/sql.md#size-and-quotas",
+             or shorten record_ttl. To get the values, repeat your `idempotency init` with --rate and --record-ttl. \
+             Without --force, it leaves the file as it is. See docs/deploy/sql.md#size-and-quotas",
             format_rate(new_rate),
             format_rate(old_rate)
         )

@@ -198,6 +198,12 @@ pub fn provide_claims(
             "jwt_authn stores the claims under the metadata key {provided}, but a rule's scope reads them from {key}. \
              Set metadata_key: {provided} in that scope"
         );
+        if provided_keys.len() > 1 {
+            message += &format!(
+                ". Give every provider {PAYLOAD}: {provided}, or its tokens get 400, and change the key wherever your \
+                 file reads the old one, such as in an RBAC policy"
+            );
+        }
         if needs_issuer {
             message += &format!(". Also, {}", advice_to_add_issuer(provided));
         }

@@ -24,6 +24,9 @@ use crate::warnings::Harm;
 pub const TABLE: &str = "route_config";
 /// The longest `execute_timeout` that the filter accepts.
 const MAX_EXECUTE_SECONDS: f64 = 3600.0;
+/// Ends each advice to add a route.
+const COPY_THE_ROUTE: &str =
+    "Make a new route a copy of this one, so that it keeps settings such as authorization";
 /// Headers override `num_retries`, but Envoy ignores them for a request that
 /// `retriable_request_headers` doesn't match.
 const NO_RETRIES_BY_HEADER: &str =
@@ -314,7 +317,7 @@ impl Routes {
         let message = format!(
             "the route's {} requests that no rule covers are no longer retried, because {}\n  -> remove that cause. \
              Alternatively, give each path that needs retries its own route before this route, and then ignore this \
-             warning",
+             warning. {COPY_THE_ROUTE}",
             self.methods.join(" and "),
             plan.uncovered_loss?.reason()
         );
@@ -408,8 +411,8 @@ impl Plan {
         let remedy = match self.longest_seconds {
             Some(seconds) if seconds <= limit.as_secs_f64() => return None,
             Some(seconds) if seconds >= MAX_EXECUTE_SECONDS => format!(
-                "set execute_timeout: 1h, which is the maximum, and give the rule's requests a route with at most \
-                 timeout: {MAX_EXECUTE_SECONDS}s. A request that takes longer needs a rule with `execution: inline`"
+                "set execute_timeout: 1h, which is the maximum, and lower this route's timeout to at most \
+                 {MAX_EXECUTE_SECONDS}s. A request that takes longer needs a rule with `execution: inline`"
             ),
             Some(seconds) => format!("raise execute_timeout above {seconds}s"),
             // The remedy below leaves this route to streams, which need it without a limit.
@@ -417,7 +420,7 @@ impl Plan {
             None => format!(
                 "the route has no time limit, but a detached request needs one. If {new_timeout} is enough, give the \
                  rule's requests a route with timeout: {}. Otherwise, raise execute_timeout, and give that route the \
-                 same timeout",
+                 same timeout. {COPY_THE_ROUTE}",
                 Seconds::from(*limit)
             ),
         };

@@ -137,7 +137,12 @@ impl Change<'_> {
             (State::Completed, Self::Resolve { replaces: true, .. }) if found.resolved.is_some() => {
                 return Ok(());
             }
-            (State::Completed, Self::Resolve { .. } | Self::Release) if found.resolved.is_some() => {
+            (State::Completed, Self::Release) if found.resolved.is_some() => {
+                "it is completed: there is nothing to resolve. If its resolution is wrong, and the request had no effect, \
+                 delete the record with `idempotency forget`, and the next retry runs"
+                    .to_owned()
+            }
+            (State::Completed, Self::Resolve { .. }) if found.resolved.is_some() => {
                 "it is completed: there is nothing to resolve. `resolve --replace` corrects its resolution"
                     .to_owned()
             }

@@ -12,6 +12,10 @@ use tokio::net::TcpSocket;
 
 use crate::error::Error;
 
+/// Ends each advice to stop another program.
+const IF_ENVOY: &str = "Don't stop an Envoy with the filter directly, because that blocks its running \
+    payments: stop its `idempotency run`, or use `idempotency drain --stop`";
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// As in Envoy's advice for edge proxies.
 const MAX_CONNECTIONS: u64 = 50_000;
@@ -46,7 +50,8 @@ pub fn check_admin_is_free(admin: &AdminAddress) -> Result<(), Error> {
         }
         AdminAddress::Socket(path) if UnixStream::connect(path).is_ok() => {
             Err(Error::usage(format!(
-                "{} is already in use: stop the program that listens there, or choose another path with {SETTING}",
+                "{} is already in use: stop the program that listens there, or choose another path with {SETTING}. \
+                 {IF_ENVOY}",
                 path.display()
             )))
         }
@@ -102,7 +107,8 @@ pub fn check_no_loop(listen: SocketAddr, upstream: &Address) -> Result<(), Error
 pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Error {
     Error::usage(if error.kind() == ErrorKind::AddrInUse {
         format!(
-            "{address} is already in use: stop the program that listens there, or choose another port with {option}"
+            "{address} is already in use: stop the program that listens there, or choose another port with {option}. \
+             {IF_ENVOY}"
         )
     } else {
         format!("can't listen on {address} ({error}): choose another address with {option}")

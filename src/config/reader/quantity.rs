@@ -52,7 +52,9 @@ impl Unreadable {
                 "a point before three digits can mark a fraction or thousands, write 1.5 or 1500"
             }
             Self::Inexact => "it must come to a whole number of the smallest unit",
-            Self::MinutesOrMonths => "\"M\" can mean minutes or months, write \"m\" for minutes",
+            Self::MinutesOrMonths => {
+                "\"M\" can mean minutes or months, write \"m\" for minutes, or days such as \"30d\" for months"
+            }
             Self::DecimalOrBinary => {
                 "one letter can mean a power of 1000 or of 1024, write KB, MB or GB, or KiB, MiB or GiB"
             }

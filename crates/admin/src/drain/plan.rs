@@ -166,7 +166,9 @@ fn wrong_direction(listener: Listener<'_>, role: Role) -> Option<String> {
         )),
         (Role::KeptOpen, true) => Some(format!(
             "{title} is INBOUND, so Envoy can't keep it open during a drain\n  -> set traffic_direction: \
-             OUTBOUND on this listener"
+             OUTBOUND on this listener if only your service uses it. If your clients use it, leave out \
+             --keep-open {}",
+            listener.label()
         )),
         (Role::OfFilter, true) => Some(format!(
             "{title} is INBOUND, but the filter needs it to stay open until the running requests have \

@@ -19,13 +19,14 @@ remedies! {
     IN_ROUTE = "set this header in the route's response_headers_to_add instead";
     WITHOUT_ROUTER_CHOICE = "remove it. To keep a caller on one host, use a hash_policy by a header";
     REMOVE = "remove it";
+    INNER_SOCKET = "if your service doesn't need the PROXY protocol, replace this transport_socket with the one inside it";
     OWN_COOKIE = "remove ttl, and let the service set the cookie";
     ONE_PROTOCOL = "remove it, and give the cluster one protocol with explicit_http_config";
     OWN_ENDPOINTS = "give this route a cluster that lists the service's endpoints";
     BY_SOMETHING_ELSE = "choose the route by something else";
     CHOOSE_AGAIN = "choose the route by something else, or set clear_route_cache in that filter if it has this setting";
     WITHOUT_INTERNAL_ONLY = "leave the setting out of the execution listener's table. If both listeners have that \
-        table, let a first header_mutation filter remove these headers instead";
+        table, remove these headers with early_header_mutation_extensions of the clients' listener instead";
     TLS_FOR_ALL = "use require_tls: ALL on a host of its own";
     WITHOUT_REDIRECT = "remove it from this route";
     SETTINGS_IN_HOST = "give that filter its settings in the virtual host";
@@ -45,6 +46,7 @@ pub(super) fn for_lack(name: &str, source: Source) -> &'static str {
         (Source::Router, "originalsrc") => REMOVE,
         (Source::Router, _) => WITHOUT_ROUTER_CHOICE,
         (_, "ttl") => OWN_COOKIE,
+        (_, "proxyprotocolupstreamtransport") => INNER_SOCKET,
         (_, "originaldst") => OWN_ENDPOINTS,
         (_, "usedownstreamprotocol" | "usedownstreamprotocolconfig") => ONE_PROTOCOL,
         (
@@ -52,7 +54,6 @@ pub(super) fn for_lack(name: &str, source: Source) -> &'static str {
             "connectionpoolperdownstreamconnection"
             | "localratelimitperdownstreamconnection"
             | "originalsrc"
-            | "proxyprotocolupstreamtransport"
             | "statefulformatter",
         ) => REMOVE,
         (Source::Connection | Source::EarlierState, _) => BY_HEADER,

@@ -51,7 +51,8 @@ const RISKS: [(&str, &str); 9] = [
     (
         "pg_total_relation_size(records.oid) > $1 * 1.5",
         "its table has grown far beyond the limit. A long transaction or an idle replication slot keeps PostgreSQL from using \
-         the room of deleted rows again: end it. Only VACUUM FULL gives that room back",
+         the room of deleted rows again: end it. Only VACUUM FULL gives that room back. It locks the table, so payments get 503 \
+         until it ends",
     ),
 ];
 

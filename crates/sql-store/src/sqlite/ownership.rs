@@ -53,7 +53,8 @@ impl Ownership {
                 _lock: lock,
             }),
             Err(TryLockError::WouldBlock) => Err(invalid(
-                &"another `idempotency run` or `serve-store` has this file: stop it, or use PostgreSQL for several instances",
+                &"another `idempotency run` or `serve-store` has this file: stop it. Several instances need PostgreSQL. Follow \
+                  docs/reference/move-store.md to get there, or retries of earlier requests run again",
             )),
             Err(TryLockError::Error(error)) => Err(invalid(&format!("can't lock it: {error}"))),
         }

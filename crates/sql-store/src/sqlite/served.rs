@@ -68,7 +68,8 @@ impl Served {
         let is_wal_mode = served.check_header()?;
         if found.nlink() > 1 {
             return Err(invalid(
-                "it has a hard link, and each name would have a log of its own: remove the link",
+                "it has a hard link, and each name would have a log of its own: remove the link. If one name has a -wal \
+                 file beside it, keep that name, or the latest records are lost and their retries run again",
             ));
         }
 

@@ -97,7 +97,8 @@ fn leave_out_envoy_section(args: &Args, file: &mut ConfigFile) -> Result<(), Fai
 
     if !section.store.is_embedded() && args.redis.is_empty() && args.store_service.is_none() {
         return Err(Failure::usage(
-            "the store under `envoy` is for `idempotency protect`: use that command, or give --redis or --store-service",
+            "the store under `envoy` is for `idempotency protect`: use that command, or name the same store with --redis, \
+             or with --store-service for PostgreSQL. With another store, retries of earlier requests run again",
         ));
     }
     eprintln!("note: the field `envoy` is left out: only `idempotency protect` reads it");
@@ -202,7 +203,11 @@ fn print_notes_on_run(args: &Args, settings: &Settings, stays_on_database: bool)
     } else {
         ""
     };
-    eprintln!("note: the field `run` is left out: give the addresses as options{tokens}");
+    eprintln!(
+        "note: the field `run` is left out: give its store and its addresses as options{tokens}. With another store, \
+         retries of earlier requests run again. Your Envoy must also do what settings such as tls_cert and \
+         forward_key_as did"
+    );
     if stays_on_database {
         eprintln!(
             "note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`"

@@ -105,7 +105,7 @@ impl Reporter for TerminalReporter {
                 path,
                 more,
                 "the client got no event before the last from",
-                "because its rule is detached: use --inline, or `execution: inline` for that path",
+                "because its rule is detached: set `execution: inline` for that path. Without a settings file, use --inline",
             ),
             Event::Stopping => self.print_stopping(),
             Event::Waiting { work, limit } => self.print_waiting(work, limit),

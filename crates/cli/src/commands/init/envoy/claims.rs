@@ -78,7 +78,8 @@ fn check_providers(providers: &[&TokenProvider]) -> Result<(), (usize, String)> 
     {
         let why = format!(
             "--scope jwt: the providers put their claims under different metadata keys, {first} and {other}, but a \
-             scope can read only one metadata key\n  -> give them the same payload_in_metadata"
+             scope can read only one metadata key\n  -> give them the same payload_in_metadata. Also change the key \
+             wherever your file reads the old one, such as in an RBAC policy, or that check stops working"
         );
         return Err((line, why));
     }

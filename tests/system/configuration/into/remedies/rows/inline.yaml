@@ -74,6 +74,10 @@
   remedy: remove it
   given: { cluster: "connection_pool_per_downstream_connection: true" }
   then: { cluster: "" }
+- says: because of `ProxyProtocolUpstreamTransport`
+  remedy: replace this transport_socket with the one inside it
+  given: { cluster: "transport_socket: { name: proxied, typed_config: { '@type': $EXT.transport_sockets.proxy_protocol.v3.ProxyProtocolUpstreamTransport, transport_socket: { name: tls, typed_config: { '@type': $EXT.transport_sockets.tls.v3.UpstreamTlsContext } } } }" }
+  then: { cluster: "transport_socket: { name: tls, typed_config: { '@type': $EXT.transport_sockets.tls.v3.UpstreamTlsContext } }" }
 - says: because of `stateful_formatter`
   remedy: remove it
   given: { cluster: "http_protocol_options: { header_key_format: { stateful_formatter: { name: preserve_case } } }" }
@@ -136,7 +140,7 @@
     target: "weighted_clusters: { clusters: [{ name: shop, weight: 1 }, { name: other, weight: 1 }] }"
   vouches: true
 - says: removes the internal_only_headers again
-  remedy: let a first header_mutation filter remove these headers instead
+  remedy: remove these headers with early_header_mutation_extensions
   given:
     envoy.yaml: |
       # validate --allow scope
@@ -150,8 +154,9 @@
               typed_config:
                 "@type": $EXT.filters.network.http_connection_manager.v3.HttpConnectionManager
                 rds: { route_config_name: shop, config_source: { path_config_source: { path: routes.yaml } } }
+                early_header_mutation_extensions:
+                - { name: strip, typed_config: { "@type": $EXT.http.early_header_mutation.header_mutation.v3.HeaderMutation, mutations: [{ remove: x-user }] } }
                 http_filters:
-                - { name: strip, typed_config: { "@type": $HTTP.header_mutation.v3.HeaderMutation, mutations: { request_mutations: [{ remove: x-user }] } } }
                 - { name: envoy.filters.http.router }
         clusters: [{ name: shop, connect_timeout: 1s, common_http_protocol_options: { idle_timeout: 4s } }]
     covers: "match: { methods: [POST] }"

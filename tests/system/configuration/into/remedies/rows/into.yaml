@@ -106,7 +106,7 @@
   given: { action: "timeout: 3600s" }
   then: { execution: &longest "execution: detached\nexecute_timeout: 1h" }
 - says: a detached request now fails after 2m
-  remedy: "a route with at most timeout: 3600s"
+  remedy: "lower this route's timeout to at most 3600s"
   given: { action: "timeout: 7200s" }
   then: { execution: *longest, action: "timeout: 3600s" }
 
