@@ -33,8 +33,9 @@ impl TemporaryError {
                 how_to_release(status, &rule.statuses)
             ),
             Self::Grpc(code) => format!(
-                "rule {name}, status {}. If such a call has no effect, add it to grpc_release_statuses",
-                code.name()
+                "rule {name}, status {}. If such a call has no effect, {}",
+                code.name(),
+                how_to_release_call(code, rule)
             ),
         }
     }
@@ -51,6 +52,15 @@ fn how_to_release(status: u16, statuses: &StatusRules) -> String {
     } else {
         change
     }
+}
+
+/// The same for the status of a gRPC call.
+fn how_to_release_call(code: Code, rule: &Rule) -> String {
+    let released = rule.grpc_calls.iter().flat_map(|calls| &calls.release);
+    let mut names: Vec<&str> = released.map(|listed| listed.name()).collect();
+    names.push(code.name());
+
+    format!("set grpc_release_statuses: [{}]", names.join(", "))
 }
 
 /// Whether this is the head of a client error that asks for a retry.

@@ -112,6 +112,8 @@ fn a_detached_execution_is_counted_too() {
 fn a_stored_grpc_error_with_a_pushback_is_counted() {
     const OK: u32 = 0;
     const ABORTED: u32 = 10;
+    const ADVICE: &str = "status ABORTED. If such a call has no effect, \
+        set grpc_release_statuses: [UNIMPLEMENTED, UNAUTHENTICATED, ABORTED]";
 
     // A pushback asks for a retry after so many milliseconds, and a negative one forbids it.
     for (code, pushback, expected) in [(ABORTED, "100", 1), (ABORTED, "-1", 0), (OK, "100", 0)] {
@@ -121,9 +123,7 @@ fn a_stored_grpc_error_with_a_pushback_is_counted() {
 
         assert_eq!(proxy.count(Counter::StoredWithRetryAfter), expected);
         let warnings = &proxy.host().warnings;
-        let lines = warnings
-            .iter()
-            .filter(|line| line.contains("status ABORTED"));
+        let lines = warnings.iter().filter(|line| line.contains(ADVICE));
         assert_eq!(lines.count() as u64, expected);
     }
 }
