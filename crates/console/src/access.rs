@@ -136,7 +136,7 @@ impl Access {
             .and_then(|host| host.to_str().ok())
             .filter(|host| self.is_known_host(host))
         else {
-            let advice = "The console doesn't have this name. If it should, start it with --allow-host NAME.\n";
+            let advice = "The console doesn't have this name. If it should, start `idempotency console` with --allow-host NAME.\n";
             return Some((StatusCode::MISDIRECTED_REQUEST, advice).into_response());
         };
 

@@ -20,7 +20,7 @@ pub fn warn_of_rules(config: &Config, is_native: bool, warnings: &mut Warnings) 
              execute_cluster"
         } else {
             "add --redis HOST:PORT. With `protect`, set envoy.store to the URL of a store instead, and remove \
-             the top-level section `store`"
+             store.shared_data, and `store` too if it is then empty"
         };
         risks.push(Diagnostic::general(format!(
             "the embedded store forgets its records at a restart, and each Envoy has its own records. So a retry runs \

@@ -14,7 +14,7 @@ use crate::error::Error;
 
 /// Ends each advice to stop another program.
 const IF_ENVOY: &str = "Don't stop an Envoy with the filter directly, because that blocks its running \
-    payments: stop its `idempotency run`, or use `idempotency drain --stop`";
+    payments: stop its `idempotency run`, or use `idempotency drain ADMIN_URL --stop`";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// As in Envoy's advice for edge proxies.

@@ -59,7 +59,7 @@ pub fn complete_store(
         Store::Unnamed if settings.contains_key("service") => {
             let why = "it is Redis: add --redis URL. For `envoy-snippet --store-service`, add `cluster: idempotency-store` \
                        under store.redis instead, and `execute_cluster: idempotency-execute` at the top level if a rule \
-                       is detached";
+                       is detached. Also remove the section `run`, if the file has one";
             return Err(invalid("store", why));
         }
         Store::Unnamed if written.is_some() => {
@@ -171,7 +171,7 @@ pub fn unused_memory(source: &Plugin) -> Option<ConfigWarning> {
     Some(ConfigWarning {
         path: "store.shared_data".to_owned(),
         message: format!(
-            "has no effect, because run.{name} names the store: remove the top-level section `store`"
+            "has no effect, because run.{name} names the store: remove store.shared_data, and `store` too if it is then empty"
         ),
     })
 }

@@ -40,7 +40,7 @@ impl EnvoySection {
         };
 
         if store.get("shared_data").is_some() && !self.store.is_embedded() {
-            let why = "it is for the embedded store, and envoy.store names another: remove the top-level section `store`";
+            let why = "it is for the embedded store, and envoy.store names another: remove store.shared_data, and `store` too if it is then empty";
             return Err(invalid("store.shared_data", why));
         }
         let Some(redis) = store.get("redis") else {

@@ -192,7 +192,9 @@ impl Choice<'_> {
     /// Builds the SQLite or PostgreSQL store that `text` names, and refuses or warns of options
     /// that don't fit it. Paths are relative to `folder`.
     fn build_database(&mut self, text: &str, folder: &Path) -> Result<Store, InputError> {
-        self.refuse_redis_options()?;
+        self.refuse_redis_options(
+            "but your store is another: remove them. If you change the store, retries of earlier requests run again",
+        )?;
 
         let named_by = self.named_by("store");
         let mut location =
@@ -245,20 +247,20 @@ impl Choice<'_> {
 
     /// Returns `Store::Unnamed`, or fails if an option is given that needs a store.
     fn unnamed(&self) -> Result<Store, InputError> {
-        self.refuse_redis_options()?;
+        self.refuse_redis_options("so add --redis URL")?;
         if self.options.store_limit.is_some() || self.options.store_password_file.is_some() {
             return Err(usage("--store-limit, --store-password-file: add --store"));
         }
         Ok(Store::Unnamed)
     }
 
-    fn refuse_redis_options(&self) -> Result<(), InputError> {
+    fn refuse_redis_options(&self, advice: &str) -> Result<(), InputError> {
         let is_for_redis =
             |name: &&str| !["store", "store_password_file", "store_limit", "redis"].contains(name);
         if self.options.given().iter().any(is_for_redis) {
-            return Err(usage(
-                "the options for Redis need its address: add --redis URL",
-            ));
+            return Err(usage(format!(
+                "the options for Redis need its address, {advice}"
+            )));
         }
         Ok(())
     }

@@ -97,8 +97,9 @@ fn leave_out_envoy_section(args: &Args, file: &mut ConfigFile) -> Result<(), Fai
 
     if !section.store.is_embedded() && args.redis.is_empty() && args.store_service.is_none() {
         return Err(Failure::usage(
-            "the store under `envoy` is for `idempotency protect`: use that command, or name the same store with --redis, \
-             or with --store-service for PostgreSQL. With another store, retries of earlier requests run again",
+            "the store under `envoy` is for `idempotency protect`: use that command, or name the same store. For \
+             Redis, pass --redis and --into. For PostgreSQL, pass --store-service, add `cluster: idempotency-store` and \
+             `service: {}` under store.redis, and set `execute_cluster: idempotency-execute`. With another store, retries of earlier requests run again",
         ));
     }
     eprintln!("note: the field `envoy` is left out: only `idempotency protect` reads it");

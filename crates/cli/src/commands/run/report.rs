@@ -280,8 +280,8 @@ impl TerminalReporter {
                 format!("can't reach {upstream}, so requests get 503: start the service, or correct --upstream")
             }
             Contact::NoHandshake => format!(
-                "TLS with {upstream} fails, so requests get 503: use the name of its certificate in --upstream, put the file of a \
-                 private authority into SSL_CERT_FILE, or use http:// if it has no TLS"
+                "TLS with {upstream} fails, so requests get 503: use the name of its certificate in --upstream, name a file with the \
+                 system's authorities and your private one in SSL_CERT_FILE, or use http:// if it has no TLS"
             ),
         });
     }

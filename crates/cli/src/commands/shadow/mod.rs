@@ -175,7 +175,8 @@ fn to_text(report: &Report) -> String {
         Verdict::NotYet => format!(
             "  {ERROR}NOT YET:{ERROR:#} {claimed} claimed, but the problems above can make enforcing \
              unsafe. Fix their causes, restart the proxy to reset its counters, and check again. If you can \
-             accept what a counter describes, pass --accept COUNTER instead"
+             accept what a counter describes, pass --accept COUNTER instead. A restart empties the embedded store, \
+             so if another rule already enforces on that store, its retries run again"
         ),
         Verdict::NoEvidence => format!(
             "  {ERROR}NO EVIDENCE:{ERROR:#} no request was claimed in shadow mode, which means that no \
