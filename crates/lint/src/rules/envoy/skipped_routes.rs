@@ -10,6 +10,7 @@ use idempotency_model::meaning::{Change, Effects};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
+use super::client_choices::WITHOUT_PREFIX;
 use super::matcher::{may_skip_rule, skips_paths};
 use crate::codes::Code;
 use crate::report::Report;
@@ -30,10 +31,12 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let redirect_advice = LazyCell::new(|| {
         // The header that marks a redirected request then has another name.
         if manifest.header_prefix.is_some() {
-            return Some("remove header_prefix, or the route's internal redirect");
+            return Some(format!(
+                "remove header_prefix, or the route's internal redirect. {WITHOUT_PREFIX}"
+            ));
         }
 
-        advice_on_redirects(matcher, Effects::on_redirect_header(position))
+        advice_on_redirects(matcher, Effects::on_redirect_header(position)).map(str::to_owned)
     });
 
     for table in position.manager.possible_tables(manifest) {
@@ -54,7 +57,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             }
 
             if let Some(span) = route.action().and_then(RouteAction::internal_redirect_span)
-                && let Some(advice) = *redirect_advice
+                && let Some(advice) = redirect_advice.as_deref()
                 && is_covered()
             {
                 let message = "after this internal redirect, the matcher may skip the filter: the request loses its claim";

@@ -14,7 +14,7 @@
   given: { plugin: "store: { redis: { format: hash } }", rule: "max_response_body_bytes: 2MiB" }
   then: { plugin: "store: { redis: { format: compact } }" }
 - says: "[matcher-skips]"
-  remedy: remove header_prefix
+  remedy: "remove header_prefix, or the route's internal redirect. Without header_prefix, clients can send headers"
   given: { root: "header_prefix: x-shop", action: "internal_redirect_policy: { redirect_response_codes: [303] }", execution: "on_abandoned: retain" }
   then: { root: "" }
   remains: [Envoy cancels its request]
