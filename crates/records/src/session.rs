@@ -147,9 +147,7 @@ impl Session {
     /// available, because a partial result would mislead.
     pub fn into_nodes(mut self) -> Result<Vec<Node>, Error> {
         let Some(primaries) = self.primaries else {
-            // An error is ignored, because the ACL user may lack the permission for INFO.
-            let info: Result<String, Error> = self.seed.query(redis::cmd("INFO").arg("cluster"));
-            if info.is_ok_and(|info| info.contains("cluster_enabled:1")) {
+            if self.seed.is_in_cluster()? {
                 let name = self.seed.peer.name;
                 return Err(Error::invalid(format!(
                     "Redis at {name} is a part of a Redis Cluster: use --cluster"
@@ -296,6 +294,16 @@ impl Node {
     /// Like [`Self::query`], for a caller that needs the cause of a failure.
     pub(crate) fn query_raw<T: FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
         self.connection.query(command)
+    }
+
+    /// Whether the server says that it is a node of a cluster.
+    fn is_in_cluster(&mut self) -> Result<bool, Error> {
+        match self.query_raw::<String>(redis::cmd("INFO").arg("cluster")) {
+            Ok(info) => Ok(info.contains("cluster_enabled:1")),
+            Err(error) if error.is_io_error() => Err(self.failure(&error)),
+            // The ACL user may lack the permission for INFO.
+            Err(_) => Ok(false),
+        }
     }
 
     /// Sends the commands that `add` adds as one pipeline, in which each can fail separately. A

@@ -151,6 +151,8 @@ fn tls_trusts_the_given_authority_alone() {
     .expect(exit::UNREACHABLE, "--redis-ca");
     // Redis refuses a client without a certificate.
     run(&[&inspect[..], &[&certificate]].concat()).expect(exit::UNREACHABLE, "--redis-client-cert");
+    run(&["list", "--redis", &url, "--redis-ca", &certificate])
+        .expect(exit::UNREACHABLE, "--redis-client-cert");
 
     // TLS to a plain port, a CA without TLS, and a CA's file that is missing.
     let plain = format!("rediss://{}", redis.addr());
