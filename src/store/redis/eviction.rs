@@ -38,7 +38,8 @@ const MAX_POLICY_BYTES: usize = 32;
 
 /// What to tell the operator of a server with `appendonly no`.
 pub const WITHOUT_AOF: &str = "it has appendonly off, so a crash loses the records since its last snapshot, and their keys run \
-    again: set appendonly yes and appendfsync always, unless the service persists each write in another way";
+    again. Unless the service persists each write in another way, run `CONFIG SET appendonly yes` and `CONFIG SET appendfsync \
+    always`, and then add both settings to its file. If you only edit the file and restart Redis, it starts empty";
 
 /// The last word of a database server's reply says whether its commits wait for a standby. A filter
 /// up to 0.10.0 ignores it.

@@ -336,3 +336,36 @@ async fn the_start_lines_say_how_redis_can_lose_records() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_advice_to_switch_on_appendonly_keeps_the_records() {
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    let settings = scratch.put("redis.conf", "");
+    let mut redis = Redis::start_with(&["--include", &settings]).await;
+    let address = format!("redis://{}", redis.addr());
+    let start = async || {
+        let flags = ["--scope", "shared", "--redis", &address, "--json"];
+        Running::start(&url(&service), &flags).await
+    };
+
+    let mut running = start().await;
+    let (key, payment) = new_payment("/payments");
+    assert!(running.ask(&payment).await.ran());
+    let notes = running.events("listening")[0]["notes"].to_string();
+    running.signal(libc::SIGTERM);
+    assert_eq!(running.exit_code().await, Some(0));
+
+    // Without the commands, Redis would ignore this snapshot at its next start.
+    redis.ask(&["SAVE"]).await;
+    for command in notes.split('`').filter(|text| text.starts_with("CONFIG ")) {
+        assert!(redis.command(command).await.starts_with("+OK"), "{command}");
+    }
+    redis
+        .wait_reply("INFO persistence", "aof_rewrite_in_progress:0")
+        .await;
+    scratch.put("redis.conf", "appendonly yes\nappendfsync always\n");
+    redis.restart().await;
+
+    start().await.ask(&payment).await;
+    assert_eq!(service.executions_of(&key), 1);
+}
