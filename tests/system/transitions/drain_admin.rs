@@ -116,6 +116,28 @@ async fn allow_paths_is_named_before_anything_changes() {
     prefixes.wait_closed().await;
 }
 
+#[tokio::test]
+async fn the_advised_entry_for_the_runtime_lets_nobody_change_it() {
+    if binary_version() < [1, 37, 0] {
+        return println!("this Envoy has no allow_paths");
+    }
+    let mut entries = allow_paths("prefix");
+    entries.push(json!({"prefix": "/healthcheck/fail"}));
+    let shop = DrainFixture::start(|file| file["admin"]["allow_paths"] = json!(entries)).await;
+    shop.drain(&["--dry-run"], 0, "add `exact: /runtime`").await;
+
+    entries.push(json!({"exact": "/runtime"}));
+    let shop = DrainFixture::start(|file| {
+        file["admin"]["allow_paths"] = json!(entries);
+        file["layered_runtime"] = json!({"layers": [{"name": "admin", "admin_layer": {}}]});
+    })
+    .await;
+    let output = shop.drain(&["--dry-run"], 0, "ready").await;
+    assert!(!output.contains("allow_paths"), "{output}");
+    let change = shop.proxy.admin("POST", "/runtime_modify?key=1").await;
+    assert_eq!(change, None);
+}
+
 /// `NEEDED_PATHS` as entries of `allow_paths` that match by `kind`.
 fn allow_paths(kind: &str) -> Vec<Value> {
     NEEDED_PATHS.map(|path| json!({kind: path})).into()

@@ -52,6 +52,17 @@ impl Call {
         }
     }
 
+    /// The entry of `allow_paths` that lets the call pass.
+    pub fn allow_paths_entry(self) -> String {
+        // As a prefix, `/runtime` would also open `/runtime_modify`.
+        let kind = if matches!(self, Self::Runtime) {
+            "exact"
+        } else {
+            "prefix"
+        };
+        format!("{kind}: {}", self.path())
+    }
+
     pub fn path_and_query(self) -> String {
         let path = self.path();
 

@@ -65,7 +65,10 @@ impl Dump {
             format!("allow_paths doesn't include {path}")
         };
 
-        format!("{cause}\n  -> add `prefix: {path}` to allow_paths")
+        format!(
+            "{cause}\n  -> add `{}` to allow_paths",
+            call.allow_paths_entry()
+        )
     }
 
     /// The runtime keys of the routes that pause payments. There are none without an admin layer,

@@ -213,9 +213,9 @@ impl Failed {
     fn advice(&self) -> String {
         match self {
             Self::Call(call, CallError::Status(FORBIDDEN)) => format!(
-                "\n  -> add `prefix: {}` to the allow_paths of the admin interface. If a proxy is in front \
+                "\n  -> add `{}` to the allow_paths of the admin interface. If a proxy is in front \
                  of the admin interface, allow the path there too",
-                call.path()
+                call.allow_paths_entry()
             ),
             Self::Call(_, CallError::TimedOut(_)) => {
                 "\n  -> Envoy may be frozen or overloaded, or the network connection to it may be broken"

@@ -39,8 +39,8 @@ pub struct Args {
     ///
     /// If the admin interface has `allow_paths`, that list needs a `prefix` entry for each of
     /// `/server_info`, `/config_dump`, `/clusters`, `/stats`, `/drain_listeners` and
-    /// `/quitquitquit`. To make the health check fail, the command also needs `/healthcheck/fail`
-    /// and `/runtime`.
+    /// `/quitquitquit`. To make the health check fail, the command also needs `/healthcheck/fail`,
+    /// and an `exact` entry for `/runtime`.
     ///
     /// The address is required, so that nobody closes a port by accident. You can leave it out only
     /// with --dry-run, in the folder in which you ran `protect`.
