@@ -21,6 +21,13 @@ const PAYLOAD: &str = "payload_in_metadata";
 /// The other settings of a provider that name a key in the same metadata.
 const OTHER_METADATA: [&str; 2] = ["header_in_metadata", "failed_status_in_metadata"];
 
+/// Ends each advice to give several providers one `payload_in_metadata`.
+pub const SHARED_METADATA_KEY: &str = "Whatever reads that key, such as an RBAC policy, then trusts the tokens of \
+    all these providers, so first make it check the claim iss too";
+/// Ends each advice to change a scope.
+const NEW_SCOPE: &str = "If these settings have already been enforced, also under `run`, retries of earlier \
+    requests run again with the new scope: see docs/operate/upgrade.md#changes-that-affect-retries";
+
 /// Chooses the filter's index in `http_filters`: as late as possible, since any filter may
 /// authenticate, and those in front still see the client's connection. Only transcoders stay behind
 /// it, rate and bandwidth limits if no rule is detached, and the rate limits that the user vouches
@@ -201,12 +208,13 @@ pub fn provide_claims(
         if provided_keys.len() > 1 {
             message += &format!(
                 ". Give every provider {PAYLOAD}: {provided}, or its tokens get 400, and change the key wherever your \
-                 file reads the old one, such as in an RBAC policy"
+                 file reads the old one, such as in an RBAC policy. {SHARED_METADATA_KEY}"
             );
         }
         if needs_issuer {
             message += &format!(". Also, {}", advice_to_add_issuer(provided));
         }
+        message += &format!(". {NEW_SCOPE}");
         return Err(Diagnostic::at(first_provider.span_at(&[PAYLOAD]).line, message).into());
     }
 
@@ -218,13 +226,14 @@ pub fn provide_claims(
     if let Some((setting, line)) = other_use {
         let message = format!(
             "{setting} already uses the metadata key {key}, so the claims can't be stored there. Give the rule's scope \
-             another metadata_key"
+             another metadata_key. {NEW_SCOPE}"
         );
         return Err(Diagnostic::at(line, message).into());
     }
 
     if needs_issuer {
-        return Err(Diagnostic::at(first_provider.line, advice_to_add_issuer(key)).into());
+        let message = format!("{}. {NEW_SCOPE}", advice_to_add_issuer(key));
+        return Err(Diagnostic::at(first_provider.line, message).into());
     }
 
     for (index, filter) in filters.iter().enumerate() {

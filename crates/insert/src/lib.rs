@@ -64,6 +64,7 @@ use idempotency_manifest::{File, Loaded, Node};
 use idempotency_model::envoy::{ConnectionManager, FilterPosition};
 
 pub use self::admin::AdminSettings;
+pub use self::chain::SHARED_METADATA_KEY;
 use self::detachment::{Detachment, Inputs};
 pub use self::diagnostic::{Diagnostic, Error};
 use self::execution::Executions;

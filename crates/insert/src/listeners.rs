@@ -11,7 +11,9 @@ use crate::diagnostic::{Diagnostic, Error};
 pub const DYNAMIC_LISTENER_ADVICE: &str = "move the listener to static_resources.listeners of the bootstrap. \
     Alternatively, add the filter to the listener by hand. This command prints the parts to add: `idempotency init \
     --scope header:NAME --path /PREFIX --on-abandoned retain - | idempotency envoy-snippet - --redis HOST:PORT`. Then \
-    run `idempotency validate`, which finds the routes whose retries would repeat a payment";
+    run `idempotency validate`, which finds the routes whose retries would repeat a payment. If you already have \
+    settings, give `envoy-snippet` that file and its store instead of the output of `init`, or retries of earlier \
+    requests can run again";
 
 /// Follows the flag `--listener` in a message.
 const AS_SETTING: &str = "(`protect` uses the setting envoy.listeners instead)";

@@ -36,7 +36,10 @@ pub fn for_envoy(url: &RedisUrl) -> Result<Address, &'static str> {
         return Err(NO_OPTIONS);
     }
     if !url.has_default_database() {
-        return Err("Envoy's Redis client can only use database 0: leave out the database");
+        return Err(
+            "Envoy's Redis client can only use database 0: leave out the database. If that database has records, use \
+             the store service instead, or their retries run again",
+        );
     }
 
     let mut address = Address::new(Protocol::Redis, url.is_tls(), &host, port).ok_or(MALFORMED)?;

@@ -41,8 +41,8 @@ impl Advice {
         match self {
             Self::KeepCookies => {
                 "a response has Set-Cookie, which its replay will lack, so a double click can leave a cart full. To keep it, give \
-                 that path's rule `keep_response_headers: [set-cookie]`, and set `protect`, since a stored cookie can be a live \
-                 session: docs/guides/web-application.md"
+                 that path's rule `keep_response_headers: [set-cookie]`, together with any headers that you already list there or \
+                 under `defaults`. Also set `protect`, since a stored cookie can be a live session: docs/guides/web-application.md"
             }
             Self::SetCors => {
                 "a page of another origin can't read an answer of the filter, so its `fetch` fails. If the page is yours, add \

@@ -108,7 +108,7 @@ pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Erro
     Error::usage(if error.kind() == ErrorKind::AddrInUse {
         format!(
             "{address} is already in use: stop the program that listens there, or choose another port with {option}. \
-             {IF_ENVOY}"
+             {IF_ENVOY}. Two instances need a shared store, or a retry that reaches the other one runs again"
         )
     } else {
         format!("can't listen on {address} ({error}): choose another address with {option}")

@@ -117,8 +117,13 @@ impl Plugin {
 fn check_environment(config: &Config, file: &File) -> Result<(), Error> {
     for name in config.environment_variables() {
         if std::env::var_os(name).is_none() {
+            let cost = if config.redis().is_none() {
+                ". A restart empties the embedded store, so retries of earlier requests run again"
+            } else {
+                ""
+            };
             return Err(Error::usage(format!(
-                "{}: the environment variable {name} is not set: set it, and start the command",
+                "{}: the environment variable {name} is not set: set it, and start the command{cost}",
                 file.name
             )));
         }

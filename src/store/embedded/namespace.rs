@@ -21,7 +21,8 @@ pub enum OpenError {
     /// The namespace holds a table of another geometry.
     #[error(
         "namespace \"{namespace}\" holds a table for max_records {} ({}), this configuration's max_records {} needs another \
-         ({}); starting empty would run live keys again: restart Envoy, choose a new `namespace`, or go back to max_records {}",
+         ({}): go back to max_records {}. You can instead restart Envoy, or choose a new `namespace`, but the table then starts \
+         empty, so retries of earlier requests run again",
         held.1, held.0, wanted.1, wanted.0, held.1
     )]
     OtherGeometry {
@@ -33,8 +34,9 @@ pub enum OpenError {
     },
     /// The namespace holds something this build can't read.
     #[error(
-        "namespace \"{namespace}\" holds a table of a format this build can't read; starting empty would run live keys again: \
-         restart Envoy, or choose a new `namespace`"
+        "namespace \"{namespace}\" holds a table of a format this build can't read: go back to the earlier module. You can \
+         instead restart Envoy, or choose a new `namespace`, but the table then starts empty, so retries of earlier requests \
+         run again"
     )]
     Unreadable { namespace: String },
     /// The index alone takes more than `max_bytes`.
@@ -119,7 +121,8 @@ pub fn default_namespace(plugin_name: &[u8], root_id: &[u8]) -> String {
 pub fn other_rules_warning(namespace: &str) -> String {
     format!(
         "store.shared_data: the table \"{namespace}\" was opened by a configuration with other rules. Unless this one \
-         replaces it, give each a `namespace` of its own, or they share their keys"
+         replaces it, give each a `namespace` of its own, or they share their keys. A filter that gets a new `namespace` \
+         loses its records, so their retries run again"
     )
 }
 

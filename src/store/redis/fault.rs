@@ -130,7 +130,8 @@ impl Cause {
         if matches!(self, Self::UnknownScript) {
             "unknown_script: the store service is older than this module: update the service first"
         } else if matches!(self, Self::WrongPrefix) {
-            "wrong_prefix: store.redis.key_prefix must begin with the store service's --key-prefix"
+            "wrong_prefix: store.redis.key_prefix must begin with the store service's --key-prefix: change that flag, \
+             because with another key_prefix, retries of earlier requests run again"
         } else if matches!(self, Self::OutOfMemory) {
             "out_of_memory: the store has no room"
         } else if matches!(self, Self::ReadOnly) {

@@ -19,11 +19,13 @@ pub fn metadata_key(config: &Config) -> Result<&str, &'static str> {
 
     if keys.len() > 1 {
         return Err(
-            "the scopes have several values of metadata_key, and there is one issuer: use one",
+            "the scopes have several values of metadata_key, and there is one issuer: use the one that is already in \
+             use, because with another scope, retries of earlier requests run again",
         );
     }
     keys.pop_first().ok_or(
-        "no scope has a claim, so no token would be checked: use --scope jwt:CLAIM, or jwt_claim in a file",
+        "no scope has a claim, so no token would be checked: use --scope jwt:CLAIM, or jwt_claim in a file. With another \
+         scope, retries of earlier requests run again",
     )
 }
 

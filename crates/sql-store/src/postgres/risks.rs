@@ -25,7 +25,8 @@ const RISKS: [(&str, &str); 9] = [
     (
         "EXISTS (SELECT FROM pg_stat_replication WHERE state IS DISTINCT FROM 'backup')
             AND current_setting('synchronous_standby_names') = ''",
-        "its standbys are asynchronous, so a failover can lose records, and their keys run again: set synchronous_standby_names",
+        "its standbys are asynchronous, so a failover can lose records, and their keys run again: set synchronous_standby_names. \
+         Payments then get 503 while no such standby answers",
     ),
     (
         "records.relpersistence <> 'p'",

@@ -365,13 +365,14 @@ fn advice(error: &tokio_postgres::Error, said: &str) -> String {
          -CAcreateserial -days 365 -extfile /dev/stdin -out server.crt"
             .to_owned()
     } else if fault == Some(TlsFault::CaAsServer) {
-        ": the server's certificate is that of an authority. If it is self-signed, name that very file with ?sslrootcert=FILE. \
+        ": the server's certificate is that of an authority. If it is self-signed, name that very file with sslrootcert=FILE in the URL's query. \
          Otherwise sign it again with: openssl x509 -req -extfile <(echo subjectAltName=DNS:NAME)"
             .to_owned()
     } else if fault == Some(TlsFault::Untrusted) {
-        ": name the file of its authority with ?sslrootcert=FILE".to_owned()
+        ": name the file of its authority with sslrootcert=FILE in the URL's query".to_owned()
     } else if said.contains("does not support TLS") {
-        ": switch it on there, or add ?sslmode=disable if the network is safe".to_owned()
+        ": switch it on there, or set sslmode=disable in the URL's query if the network is safe"
+            .to_owned()
     } else if fault == Some(TlsFault::WrongName) {
         ": use a name of the certificate as the host. sslmode=verify-ca accepts any name only with sslrootcert=FILE"
             .to_owned()

@@ -79,7 +79,9 @@ impl Ownership {
             );
         }
         if let Some(risk) = risk_of_file_system(&self.served.path) {
-            risks.push(risk.to_owned());
+            risks.push(format!(
+                "{risk}. To keep the records, stop this command, and move the file together with its -wal file"
+            ));
         }
         risks
     }

@@ -23,7 +23,8 @@ pub fn check_identity(path: &Path, is_ours: bool, version: i32) -> Result<(), Er
         SCHEMA_VERSION if is_ours => return Ok(()),
         2.. if is_ours => "a newer version of idempotency has written it: use that version",
         _ => {
-            "it is no store of idempotency, or its beginning is damaged: name another file, or restore it"
+            "it is no store of idempotency, or its beginning is damaged: name another file, or restore it. \
+             Retries of the requests that the new file lacks then run again"
         }
     };
     Err(Error::invalid(format!(

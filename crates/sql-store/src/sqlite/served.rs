@@ -78,7 +78,8 @@ impl Served {
         let wal = beside(&path, "-wal");
         if !is_wal_mode && wal.metadata().is_ok_and(|log| log.len() > 0) {
             return Err(invalid(
-                "it is a backup, and the -wal file beside it belongs to the file that it has replaced: move that away. Nothing was changed",
+                "it is a backup, and the -wal file beside it belongs to the file that it has replaced: move that away. \
+                 Retries of requests since the backup then run again. Nothing was changed",
             ));
         }
 

@@ -125,7 +125,7 @@ pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
     let kind = u64::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type)).ok()?;
     if NETWORK.contains(&kind) {
         Some(
-            "it is on a network or FUSE file system, whose locks and flushes may fail: use a local disk, or PostgreSQL",
+            "it is on a network or FUSE file system, whose locks and flushes may fail: use a local disk",
         )
     } else if MEMORY.contains(&kind) {
         Some("it is on a file system in memory, so a reboot loses the records: use a disk")

@@ -98,8 +98,10 @@ fn leave_out_envoy_section(args: &Args, file: &mut ConfigFile) -> Result<(), Fai
     if !section.store.is_embedded() && args.redis.is_empty() && args.store_service.is_none() {
         return Err(Failure::usage(
             "the store under `envoy` is for `idempotency protect`: use that command, or name the same store. For \
-             Redis, pass --redis and --into. For PostgreSQL, pass --store-service, add `cluster: idempotency-store` and \
-             `service: {}` under store.redis, and set `execute_cluster: idempotency-execute`. With another store, retries of earlier requests run again",
+             Redis, pass --redis and --into, and its login with --user and --password-file. For PostgreSQL, pass \
+             --store-service, add `cluster: idempotency-store` and `service: {}` under store.redis, and set \
+             `execute_cluster: idempotency-execute`. If you have set a key_prefix, give it to `serve-store` with \
+             --key-prefix. With another store, retries of earlier requests run again",
         ));
     }
     eprintln!("note: the field `envoy` is left out: only `idempotency protect` reads it");
@@ -211,7 +213,8 @@ fn print_notes_on_run(args: &Args, settings: &Settings, stays_on_database: bool)
     );
     if stays_on_database {
         eprintln!(
-            "note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`"
+            "note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`. If you have set a \
+             key_prefix, give it to that command with --key-prefix"
         );
     }
 }
@@ -244,10 +247,12 @@ fn redis_from_flags(args: &Args) -> Result<resolved::Store, Failure> {
 fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
     let options = match store {
         resolved::Store::Unnamed => return Ok(()),
-        resolved::Store::Redis(_) => "--redis HOST:PORT, and its login with --password-file",
+        resolved::Store::Redis(_) => {
+            "--redis HOST:PORT, its login with --user and --password-file, and for TLS --tls and --ca"
+        }
         resolved::Store::Database(_) => {
-            "--store-service with the address of `serve-store --store`. With --redis HOST:PORT instead, the records stay \
-             behind, so retries of earlier requests run again"
+            "--store-service with the address of `serve-store --store`. If you have set a key_prefix, give it to that \
+             command with --key-prefix. With --redis HOST:PORT instead, the records stay behind, so retries of earlier requests run again"
         }
     };
     Err(Failure::usage(format!(

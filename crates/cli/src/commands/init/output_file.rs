@@ -55,10 +55,13 @@ fn advice_for_existing_file(args: &Args, yaml: &str) -> String {
         .collect();
 
     if args.rate.is_none() || lines.is_empty() {
-        return "Edit that file, or specify another one".to_owned();
+        return "Edit that file. Specify another one only for another proxy, because a new file lacks your edits, so \
+                retries can run again with it"
+            .to_owned();
     }
     format!(
-        "For this --rate and --record-ttl, set the following in that file, and keep all its other settings:\n  {}",
+        "If its record_ttl is longer than that of this command, shorten it too, but a later retry then runs again. For \
+         this --rate and --record-ttl, set the following in that file, and keep all its other settings:\n  {}",
         lines.join("\n  ")
     )
 }

@@ -149,8 +149,8 @@ fn advice_to_leave_run(run: &Node) -> &'static str {
 
     if is_on_sqlite {
         "`protect` can't use its SQLite file. To keep those records with your own Envoy, use `serve-store --store FILE` \
-         and `envoy-snippet --into FILE --store-service ADDRESS`. With another store, retries of earlier requests run \
-         again. Your Envoy's file must then do what the other settings of `run` did, such as forward_key_as"
+         and `envoy-snippet --into FILE --store-service ADDRESS`. If you have set a key_prefix, give it to `serve-store` \
+         with --key-prefix. With another store, retries of earlier requests run again. Your Envoy's file must then do what the other settings of `run` did, such as forward_key_as"
     } else {
         "To use your own Envoy, replace that section with `envoy: { file: envoy.yaml, store: URL }`. Name the same \
          store, and keep the rest of the file, so that retries still find their records. Your Envoy's file must then \

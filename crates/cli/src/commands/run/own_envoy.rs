@@ -221,7 +221,8 @@ fn drain(
     let Ok(url) = last.admin() else {
         output.warn(&format!(
             "{} has no admin interface at a fixed address, so a stop can't drain Envoy, and blocks the running payments\n  \
-             -> give your Envoy's file such an address, or add `admin: 127.0.0.1:9901` under `envoy`, and run `idempotency protect`",
+             -> give your Envoy's file such an address, and run `idempotency protect`. If that file has no `admin` at all, you \
+             can add `admin: 127.0.0.1:9901` under `envoy` instead",
             last.path.display()
         ));
         return Ok(None);

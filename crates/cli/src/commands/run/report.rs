@@ -105,7 +105,8 @@ impl Reporter for TerminalReporter {
                 path,
                 more,
                 "the client got no event before the last from",
-                "because its rule is detached: set `execution: inline` for that path. Without a settings file, use --inline",
+                "because its rule is detached: put a copy of that rule for this path in front of it, and set `execution: inline` \
+                 in the copy. Without a settings file, use --inline",
             ),
             Event::Stopping => self.print_stopping(),
             Event::Waiting { work, limit } => self.print_waiting(work, limit),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use envoy_config::starter::Caller;
-use idempotency_insert::{Survey, TokenProvider};
+use idempotency_insert::{SHARED_METADATA_KEY, Survey, TokenProvider};
 
 use crate::exit::Failure;
 use crate::output::Output;
@@ -52,7 +52,7 @@ pub fn caller(
         let message = format!(
             "the provider {} has no payload_in_metadata, so the filter can't read the claims of its tokens. Once you \
              enforce, a protected request with such a token gets 400\n  -> if clients use these tokens for protected \
-             requests, set payload_in_metadata: {metadata_key}",
+             requests, set payload_in_metadata: {metadata_key}. {SHARED_METADATA_KEY}",
             provider.name
         );
         output.warn(&at(provider.line, &message));
@@ -79,7 +79,8 @@ fn check_providers(providers: &[&TokenProvider]) -> Result<(), (usize, String)> 
         let why = format!(
             "--scope jwt: the providers put their claims under different metadata keys, {first} and {other}, but a \
              scope can read only one metadata key\n  -> give them the same payload_in_metadata. Also change the key \
-             wherever your file reads the old one, such as in an RBAC policy, or that check stops working"
+             wherever your file reads the old one, such as in an RBAC policy, or that check stops working. \
+             {SHARED_METADATA_KEY}"
         );
         return Err((line, why));
     }
