@@ -265,8 +265,8 @@ impl Warning {
                  requests are refused before they run"
             }
             Self::ExecutionDetailsMissing => {
-                "an execution was answered without the header x-idempotency-execution-details: the execution listener \
-                 must add it, or every answer counts as unknown"
+                "an execution was answered without the header x-idempotency-execution-details, and counts as unknown: \
+                 put the filter execution_report of envoy/detached.yaml first in the execution listener"
             }
             Self::GrpcStatusMissing => {
                 "a detached gRPC call was answered without grpc-status, and counts as unknown: trailers are lost unless \

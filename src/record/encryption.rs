@@ -255,8 +255,9 @@ fn read_secret(name: &str, variable: impl Fn(&str) -> Option<String>) -> Result<
     let secret = variable(name).and_then(|text| parse_hex(text.trim_ascii().as_bytes()));
     secret.ok_or_else(|| {
         format!(
-            "protect: the environment variable {name} has no key, expected 64 hexadecimal digits in lower case, as \
-             `openssl rand -hex 32` prints them. Set it in the environment in which the program starts. The Wasm module \
+            "protect: the environment variable {name} has no key, expected 64 hexadecimal digits in lower case. \
+             Set it in the environment in which the program starts. If records were written with this variable, use \
+             the same key, or their retries are refused. Otherwise `openssl rand -hex 32` makes a key. The Wasm module \
              gets only the variables that vm_config.environment_variables lists"
         )
     })

@@ -60,7 +60,10 @@ fn how_to_release_call(code: Code, rule: &Rule) -> String {
     let mut names: Vec<&str> = released.map(|listed| listed.name()).collect();
     names.push(code.name());
 
-    format!("set grpc_release_statuses: [{}]", names.join(", "))
+    format!(
+        "set grpc_release_statuses: [{}]. If you have set grpc_replay_statuses, remove it there",
+        names.join(", ")
+    )
 }
 
 /// Whether this is the head of a client error that asks for a retry.

@@ -118,12 +118,12 @@ fn check_environment(config: &Config, file: &File) -> Result<(), Error> {
     for name in config.environment_variables() {
         if std::env::var_os(name).is_none() {
             let cost = if config.redis().is_none() {
-                ". A restart empties the embedded store, so retries of earlier requests run again"
+                "A restart empties the embedded store, so retries of earlier requests run again"
             } else {
-                ""
+                "If it holds a key that records were written with, use the same key, or their retries are refused"
             };
             return Err(Error::usage(format!(
-                "{}: the environment variable {name} is not set: set it, and start the command{cost}",
+                "{}: the environment variable {name} is not set: set it, and start the command. {cost}",
                 file.name
             )));
         }
@@ -138,7 +138,8 @@ fn warning_text(warning: &ConfigWarning, config: &Config, has_file: bool) -> Str
         return warning.to_string();
     }
     if config.redis().is_none() {
-        return "--labels has no effect while the records are in memory: add --store records.db"
+        return "--labels has no effect while the records are in memory: add --store records.db. \
+            The restart empties the memory, so retries of earlier requests run again"
             .to_owned();
     }
     format!("--labels: {}", warning.message)

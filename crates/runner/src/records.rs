@@ -43,7 +43,8 @@ impl Records {
         }
 
         Err(Error::usage(format!(
-            "{option} can't read the records in Envoy's memory: add --store records.db"
+            "{option} can't read the records in Envoy's memory: add --store records.db. \
+             Records in memory don't move there, so retries of earlier requests run again"
         )))
     }
 }

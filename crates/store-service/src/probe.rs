@@ -83,7 +83,8 @@ async fn probe(state: &State, redis: &Redis, key: &str) -> Result<(), Cause> {
     let reply = ask(redis, &["EVAL", SCRIPT, "1", key, "1"]).await?;
     if reply.ends_with(b"hashes\r\n") {
         log::warn!(
-            "Redis: this user can't write compact records, so the filters need store.redis.format: hash"
+            "Redis: this user can't write compact records. If the filters have store.redis.format: compact, \
+             grant +set +getrange +setrange +strlen with ACL SETUSER"
         );
     }
 

@@ -347,6 +347,10 @@ fn convert_error(name: &str, error: &tokio_postgres::Error) -> Error {
     Error::new(kind, format!("{name}: {said}{advice}"))
 }
 
+const HOW_TO_SIGN: &str = "with your files and the server's name, or with IP:ADDRESS in place of DNS:NAME: \
+    echo subjectAltName=DNS:NAME | openssl x509 -req -in server.csr -CA root.crt -CAkey root.key \
+    -CAcreateserial -days 365 -extfile /dev/stdin -out server.crt";
+
 /// What follows the message of an error with a known cause. It is empty for any other.
 ///
 /// The driver has no type for a missing password or a server without TLS, so only what it has
@@ -360,14 +364,14 @@ fn advice(error: &tokio_postgres::Error, said: &str) -> String {
     } else if state == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
         ": give the address of the primary".to_owned()
     } else if fault == Some(TlsFault::UnsupportedVersion) {
-        ": a certificate of X.509 version 1 can't be checked against its authority. Sign its request again, with your files and \
-         the server's name: echo subjectAltName=DNS:NAME | openssl x509 -req -in server.csr -CA root.crt -CAkey root.key \
-         -CAcreateserial -days 365 -extfile /dev/stdin -out server.crt"
-            .to_owned()
+        format!(
+            ": a certificate of X.509 version 1 can't be checked against its authority. Sign its request again, {HOW_TO_SIGN}"
+        )
     } else if fault == Some(TlsFault::CaAsServer) {
-        ": the server's certificate is that of an authority. If it is self-signed, name that very file with sslrootcert=FILE in the URL's query. \
-         Otherwise sign it again with: openssl x509 -req -extfile <(echo subjectAltName=DNS:NAME)"
-            .to_owned()
+        format!(
+            ": the server's certificate is that of an authority. If it is self-signed, name that very file with \
+             sslrootcert=FILE in the URL's query. Otherwise sign its request again, {HOW_TO_SIGN}"
+        )
     } else if fault == Some(TlsFault::Untrusted) {
         ": name the file of its authority with sslrootcert=FILE in the URL's query".to_owned()
     } else if said.contains("does not support TLS") {

@@ -41,8 +41,9 @@ pub fn describe_difference(
         return Ok(Some(format!(
             "this Envoy uses a different {setting} than {output}, so its counters say nothing about the \
              configuration in this folder\n    -> don't enforce yet. This may be another environment's \
-             Envoy. Start Envoy with {output}, as `idempotency run` does. Or specify the address \
-             of an Envoy that already runs with that file"
+             Envoy. Specify the address of an Envoy that runs with {output}, or start one, as \
+             `idempotency run` does. If this Envoy enforces its rules, don't restart it with that file, \
+             because retries of its earlier requests would run again"
         )));
     }
 
