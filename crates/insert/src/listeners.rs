@@ -13,7 +13,8 @@ pub const DYNAMIC_LISTENER_ADVICE: &str = "move the listener to static_resources
     --scope header:NAME --path /PREFIX --on-abandoned retain - | idempotency envoy-snippet - --redis HOST:PORT`. Then \
     run `idempotency validate`, which finds the routes whose retries would repeat a payment. If you already have \
     settings, give `envoy-snippet` that file and its store instead of the output of `init`, or retries of earlier \
-    requests can run again";
+    requests can run again. If that file has the section `envoy` with Redis, first add `cluster: redis-link` under \
+    store.redis, and `execute_cluster: idempotency-execute`";
 
 /// Follows the flag `--listener` in a message.
 const AS_SETTING: &str = "(`protect` uses the setting envoy.listeners instead)";

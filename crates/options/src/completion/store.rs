@@ -59,7 +59,8 @@ pub fn complete_store(
         Store::Unnamed if settings.contains_key("service") => {
             let why = "it is Redis: add --redis URL. For `envoy-snippet --store-service`, add `cluster: idempotency-store` \
                        under store.redis instead, and `execute_cluster: idempotency-execute` at the top level if a rule \
-                       is detached. Also remove the section `run`, if the file has one";
+                       is detached. With PostgreSQL, add `timeout: 4s` under store.redis. Also remove the section `run`, if \
+                       the file has one";
             return Err(invalid("store", why));
         }
         Store::Unnamed if written.is_some() => {

@@ -98,10 +98,10 @@ fn leave_out_envoy_section(args: &Args, file: &mut ConfigFile) -> Result<(), Fai
     if !section.store.is_embedded() && args.redis.is_empty() && args.store_service.is_none() {
         return Err(Failure::usage(
             "the store under `envoy` is for `idempotency protect`: use that command, or name the same store. For \
-             Redis, pass --redis and --into, and its login with --user and --password-file. For PostgreSQL, pass \
-             --store-service, add `cluster: idempotency-store` and `service: {}` under store.redis, and set \
-             `execute_cluster: idempotency-execute`. If you have set a key_prefix, give it to `serve-store` with \
-             --key-prefix. With another store, retries of earlier requests run again",
+             Redis, pass --redis and --into, its login with --user and --password-file, and for TLS --tls and --ca. \
+             For PostgreSQL, pass --store-service, add `cluster: idempotency-store`, `service: {}` and `timeout: 4s` \
+             under store.redis, and set `execute_cluster: idempotency-execute`. If you have set a key_prefix, give it \
+             to `serve-store` with --key-prefix. With another store, retries of earlier requests run again",
         ));
     }
     eprintln!("note: the field `envoy` is left out: only `idempotency protect` reads it");

@@ -105,8 +105,8 @@ impl Reporter for TerminalReporter {
                 path,
                 more,
                 "the client got no event before the last from",
-                "because its rule is detached: put a copy of that rule for this path in front of it, and set `execution: inline` \
-                 in the copy. Without a settings file, use --inline",
+                "because its rule is detached: put a copy of that rule for this path in front of it, and give the copy \
+                 another name and `execution: inline`. Without a settings file, use --inline",
             ),
             Event::Stopping => self.print_stopping(),
             Event::Waiting { work, limit } => self.print_waiting(work, limit),

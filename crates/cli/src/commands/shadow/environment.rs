@@ -41,9 +41,10 @@ pub fn describe_difference(
         return Ok(Some(format!(
             "this Envoy uses a different {setting} than {output}, so its counters say nothing about the \
              configuration in this folder\n    -> don't enforce yet. This may be another environment's \
-             Envoy. Specify the address of an Envoy that runs with {output}, or start one, as \
-             `idempotency run` does. If this Envoy enforces its rules, don't restart it with that file, \
-             because retries of its earlier requests would run again"
+             Envoy. Start one with {output}, as `idempotency run` does. If this Envoy enforces its \
+             rules, don't restart it with that file, because retries of its earlier requests would run \
+             again. Or specify the address of an Envoy that runs with that file, which this command \
+             then doesn't check"
         )));
     }
 
