@@ -24,7 +24,7 @@ use testkit::{
 };
 
 /// A user's bootstrap with the routes `/search` and `/`, which both retry a 5xx twice.
-const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
+const RETRYING_SHOP: &str = include_str!("configuration/into/shops/retrying.yaml");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_shared_data_until_a_restart() {

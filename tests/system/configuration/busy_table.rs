@@ -17,7 +17,7 @@ use testkit::{
 };
 
 /// A plain bootstrap with one listener, and the cluster `shop`.
-const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
+const SHOP: &str = include_str!("into/shops/retrying.yaml");
 const PAYERS: usize = 8;
 
 /// The rules that the table needs: all paths are detached, and three have short time limits.

@@ -14,7 +14,7 @@ use testkit::{
 };
 
 /// A user's bootstrap, with the cluster `shop`.
-pub const BOOTSTRAP: &str = include_str!("../released/0.5.0/into-source.yaml");
+pub const BOOTSTRAP: &str = include_str!("../configuration/into/shops/retrying.yaml");
 pub const SETTINGS: &str = "idempotency.yaml";
 const PAYMENT_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -33,7 +33,7 @@ use testkit::scratch::Scratch;
 use testkit::{Envoy, FakeService, Port, StoreService, move_cluster};
 
 /// A user's bootstrap: the listener `ingress`, whose routes retry twice, and the cluster `shop`.
-const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
+const SHOP: &str = include_str!("../configuration/into/shops/retrying.yaml");
 const RULES: &str = "rules:
 - name: payments
   match: { path: { prefix: /payments } }

@@ -40,7 +40,7 @@ fn the_label_caller_is_written_for_a_claim_and_suggested_for_a_header() {
 
 /// A bootstrap with a listener for each service, which has its name.
 fn two_listeners(services: &[(&str, FakeService); 2], ports: [u16; 2]) -> String {
-    let source = parse_yaml(include_str!("../../released/0.5.0/into-source.yaml"));
+    let source = parse_yaml(include_str!("../into/shops/retrying.yaml"));
 
     let (mut listeners, mut clusters) = (Vec::new(), Vec::new());
     for ((name, service), port) in services.iter().zip(ports) {

@@ -18,7 +18,7 @@ use testkit::{Envoy, FakeService, Reply, Tls, deep_merge, move_cluster, new_paym
 use super::protected::{Protected, detached_requests, first_host, send};
 
 /// A bootstrap with one listener and the cluster `shop`. The tests replace its routes and clusters.
-const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
+const PLAIN_SHOP: &str = include_str!("shops/retrying.yaml");
 const RULES: &str = "defaults: { scope: shared }
 rules:
 - { name: inline, match: { path: { prefix: /inline/ } }, execution: inline }

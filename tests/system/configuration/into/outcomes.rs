@@ -10,7 +10,7 @@ use testkit::{Envoy, FakeService, Request, unique_key};
 
 use super::protected::{Protected, send};
 
-const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
+const PLAIN_SHOP: &str = include_str!("shops/retrying.yaml");
 const RULES: &str = r"defaults: { scope: shared, on_abandoned: retain }
 rules:
 - { name: payments, match: { path: { prefix: /payments } } }

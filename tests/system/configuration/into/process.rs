@@ -14,7 +14,7 @@ use testkit::{
 
 use super::protected::{Protected, retry, send, wait_until_idle};
 
-const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
+const PLAIN_SHOP: &str = include_str!("shops/retrying.yaml");
 const RULE: &str = "rules:
 - name: payments
   match: { path: { prefix: /payments } }

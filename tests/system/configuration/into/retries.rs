@@ -17,7 +17,7 @@ use super::insert;
 use super::protected::Protected;
 
 /// A shop without authentication, whose routes retry twice on 5xx.
-const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
+const PLAIN_SHOP: &str = include_str!("shops/retrying.yaml");
 const INLINE_RULE: &str =
     "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
 

@@ -2,7 +2,7 @@
 //!
 //! The guard consists of two upstream filters of the router: the first counts the bytes that were
 //! sent, and the second is a script that stops a retry after any. `SHOP` retries twice on 5xx, and
-//! `RULES` detaches the payments. `FILE_OF_0_5_0` is what release 0.5.0 made of the two.
+//! `RULES` detaches the payments. `UNGUARDED` has the same routes and rules, and no guard.
 
 use serde_json::{Value, json};
 use testkit::cli::run;
@@ -13,9 +13,9 @@ use testkit::shipped::manager;
 
 use super::{insert, needing_guard};
 
-const SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
-const FILE_OF_0_5_0: &str = include_str!("../../released/0.5.0/into.yaml");
-const RULES: &str = include_str!("../../released/0.5.0/into-rules.yaml");
+const SHOP: &str = include_str!("shops/retrying.yaml");
+const UNGUARDED: &str = include_str!("shops/shared-connection.yaml");
+const RULES: &str = include_str!("shops/retrying-rules.yaml");
 
 /// The index of the user's listener.
 const FOR_CLIENTS: usize = 0;
@@ -133,11 +133,11 @@ fn retries_that_the_guard_covers_are_not_reported() {
 }
 
 #[test]
-fn a_file_of_0_5_0_has_a_shared_connection_and_no_guard_against_retry_headers() {
+fn a_shared_connection_and_a_retry_header_without_the_guard_are_reported() {
     let shared = "warning execute-http2: the running requests of all other callers";
-    assert_findings(&parse_yaml(FILE_OF_0_5_0), &[shared]);
+    assert_findings(&parse_yaml(UNGUARDED), &[shared]);
 
-    let asking = with_header(parse_yaml(FILE_OF_0_5_0), "X-Envoy-Retry-On", "5xx");
+    let asking = with_header(parse_yaml(UNGUARDED), "X-Envoy-Retry-On", "5xx");
     assert_findings(
         &asking,
         &[

@@ -16,7 +16,7 @@ use super::insert;
 use super::protected::{DETACHED_RULE, Protected, detached_requests, send};
 
 /// The guide's sample with path normalization and an `idle_timeout`.
-const PREPARED: &str = include_str!("../../transitions/guide-0.8.0/envoy.yaml");
+const PREPARED: &str = include_str!("shops/prepared.yaml");
 const ROUTER: &str = "          - name: envoy.filters.http.router";
 /// The line of `PREPARED` in which its route names the cluster.
 const ACTION: &str = "                  cluster: shop";
