@@ -41,6 +41,7 @@ mod records;
 mod redis;
 mod settle;
 mod signals;
+mod state;
 mod supervisor;
 mod watch;
 
@@ -63,6 +64,7 @@ use crate::records::Records;
 pub use crate::redis::{Redis, RedisPrimaries};
 use crate::settle::PreparedSettle;
 pub use crate::signals::Signals;
+pub use crate::state::state_folder;
 use crate::supervisor::{Supervisor, Watches};
 
 /// Everything that stays the same while Envoy runs.

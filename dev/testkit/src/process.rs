@@ -10,9 +10,13 @@ use std::sync::{LazyLock, mpsc};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::wait::{PATIENCE, PAUSE, START_PATIENCE, poll_until};
 
+/// The variable that names the user's state folder. Each process gets a new, empty one. So a test
+/// whose commands must share their state sets this variable itself.
+pub const STATE_HOME: &str = "XDG_STATE_HOME";
 const LOG_TAIL: usize = 60;
 
 /// A child process, killed on drop or when this process dies.
@@ -21,6 +25,16 @@ pub struct Process {
     child: Child,
     log: PathBuf,
     told_to_end: bool,
+    _state: TempDir,
+}
+
+/// Gives the command a state folder of its own, unless the test has chosen one.
+pub(crate) fn give_private_state(command: &mut Command) -> TempDir {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    if !command.get_envs().any(|(name, _)| name == STATE_HOME) {
+        command.env(STATE_HOME, folder.path());
+    }
+    folder
 }
 
 impl Process {
@@ -36,6 +50,7 @@ impl Process {
             .stderr(output)
             // Ctrl-C goes to the whole foreground group, and this process ends its children itself.
             .process_group(0);
+        let state = give_private_state(&mut command);
         let child = spawn(command).unwrap_or_else(|error| {
             panic!("{name}: {error}; if it is missing: `apt-get install {name}`")
         });
@@ -44,6 +59,7 @@ impl Process {
             child,
             log,
             told_to_end: false,
+            _state: state,
         }
     }
 

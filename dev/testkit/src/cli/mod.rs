@@ -30,15 +30,18 @@ use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 
 use serde_json::Value;
+use tempfile::TempDir;
 
 pub use self::config::Config;
 pub use self::running::{Running, after_script, has_ended, send_raw, url};
+use crate::process::give_private_state;
 
 /// One call of the command.
 #[must_use]
 pub struct Cli {
     command: Command,
     input: Vec<u8>,
+    state: TempDir,
 }
 
 impl Cli {
@@ -56,9 +59,12 @@ impl Cli {
     }
 
     pub fn new(arguments: &[&str]) -> Self {
+        let mut command = command(arguments);
+        let state = give_private_state(&mut command);
         Self {
-            command: command(arguments),
+            command,
             input: Vec::new(),
+            state,
         }
     }
 
@@ -157,6 +163,7 @@ impl Cli {
             child,
             terminal,
             told: String::from_utf8(told).unwrap(),
+            _state: self.state,
         }
     }
 }
@@ -246,6 +253,7 @@ pub struct Asking {
     child: Child,
     terminal: File,
     told: String,
+    _state: TempDir,
 }
 
 /// Opens a pseudo-terminal and returns both ends.
