@@ -31,8 +31,8 @@ async fn world(redis: &Redis, wasm: Wasm) -> (FakeService, Envoy) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_evicting_redis_is_reported_with_the_setting_to_change() {
-    let redis =
-        Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
+    let arguments = "--maxmemory 100mb --maxmemory-policy allkeys-lru --appendonly no";
+    let redis = Redis::start_with(&arguments.split(' ').collect::<Vec<_>>()).await;
     let (service, envoy) = world(&redis, Wasm::Dist).await;
 
     assert_runs_once(&envoy, &service, "/pay").await;

@@ -307,7 +307,7 @@ async fn the_start_lines_say_how_redis_can_lose_records() {
     // Each row has the arguments of Redis, and all warnings that it must cause.
     for (arguments, warnings) in [
         (
-            "--maxmemory 1gb --maxmemory-policy volatile-lru",
+            "--maxmemory 1gb --maxmemory-policy volatile-lru --appendonly no",
             &["it evicts records", "it has appendonly off"][..],
         ),
         (
@@ -341,7 +341,7 @@ async fn the_start_lines_say_how_redis_can_lose_records() {
 async fn the_advice_to_switch_on_appendonly_keeps_the_records() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     let settings = scratch.put("redis.conf", "");
-    let mut redis = Redis::start_with(&["--include", &settings]).await;
+    let mut redis = Redis::start_with(&["--appendonly", "no", "--include", &settings]).await;
     let address = format!("redis://{}", redis.addr());
     let start = async || {
         let flags = ["--scope", "shared", "--redis", &address, "--json"];

@@ -653,7 +653,7 @@ async fn cause_internal_error_and_crash(evicting: &Envoy, full: &Envoy) {
 /// and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_alerts_fire_are_diagnosed_and_clear() {
-    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    let (redis, service) = (Redis::without_aof().await, FakeService::start().await);
     // A configuration that encrypts with this key, and knows no other.
     let protected = |key: &str| {
         let mut plugin = on_redis(default_plugin(), Pace::STEADY);

@@ -29,9 +29,8 @@ const FILES: [&str; 4] = [
 ];
 const PASSWORD: &str = "change-me";
 
-/// Each run prints these warnings, whatever has changed: the sample has no authentication, and the
-/// tests' Redis doesn't persist.
-const STANDING_WARNINGS: [&str; 2] = ["no filter sets x-account-id", "it has appendonly off"];
+/// Each run prints this warning, whatever has changed, because the sample has no authentication.
+const STANDING_WARNING: &str = "no filter sets x-account-id";
 
 struct User {
     workplace: Workplace,
@@ -106,8 +105,7 @@ impl User {
 #[track_caller]
 fn assert_quiet_comparison(messages: &str) {
     for warning in messages.lines().filter(|line| line.starts_with("warning:")) {
-        let is_standing = STANDING_WARNINGS.iter().any(|text| warning.contains(text));
-        assert!(is_standing, "{messages}");
+        assert!(warning.contains(STANDING_WARNING), "{messages}");
     }
 
     for sign in ["[changed-", "[not-compared]", "first run"] {

@@ -100,7 +100,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         })
         .collect();
 
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let envoy = Proxy::start(
         1,
         Around {

@@ -71,7 +71,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         variants.extend([variant.native(native), variant]);
     }
 
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let webdis = wait(Webdis::start(redis.addr()));
     let around = Around {
         upstream: bench.upstream,

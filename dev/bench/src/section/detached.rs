@@ -30,7 +30,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     };
     let floors = [reads, calls, Variant::plain(), two_passes];
 
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let around = Around {
         upstream: bench.upstream,
         redis: &redis,

@@ -33,7 +33,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         .chain(old)
         .collect();
 
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let around = Around {
         upstream: bench.upstream,
         redis: &redis,

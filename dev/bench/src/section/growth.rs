@@ -31,7 +31,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             .against("redis_first"),
     ];
 
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let around = Around {
         upstream: bench.upstream,
         redis: &redis,

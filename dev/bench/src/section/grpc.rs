@@ -76,7 +76,7 @@ pub fn variants() -> [Variant; 10] {
 }
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let (variants, redis) = (variants(), RedisServer::start());
+    let (variants, redis) = (variants(), RedisServer::without_aof());
     let service = cluster(HTTP2_CLUSTER, upstream::start_http2()?, true);
     let around = Around {
         upstream: bench.upstream,

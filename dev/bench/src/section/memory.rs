@@ -16,7 +16,7 @@ const RECORDS: u64 = 20_000;
 const STARTS: u32 = 5;
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let around = Around {
         upstream: bench.upstream,
         redis: &redis,

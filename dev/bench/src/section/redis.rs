@@ -29,7 +29,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         first("hash", on_redis(PREFIX)),
         first("compact", compact(PREFIX)),
     );
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let variants = [
         Variant::plain().at(upstream::PAYMENT),
         compact.native("native_compact"),

@@ -25,7 +25,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         wasm.native("native"),
         wasm,
     ];
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let envoy = Proxy::start(
         1,
         Around {

@@ -31,7 +31,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         })
         .collect();
 
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let calls: Vec<Variant> = grpc::variants()
         .into_iter()
         .filter(|variant| variant.is_native)

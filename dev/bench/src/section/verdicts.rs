@@ -23,7 +23,7 @@ const OTHER_CALLER: &str = "x-account-id: bob";
 const BASIS: [&str; 2] = ["retry", "new-key"];
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let redis = RedisServer::start();
+    let redis = RedisServer::without_aof();
     let webdis = peer::webdis(redis.addr())?;
     let on_redis = json!({"redis": {"cluster": "redis-link"}});
     let mut detached = plugin(on_redis.clone());

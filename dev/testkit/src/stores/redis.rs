@@ -20,7 +20,11 @@ use crate::wait::eventually;
 /// How long a reply may take.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A `redis-server` with a blocking interface, killed on drop. Persistence is off by default.
+/// The arguments for a Redis that keeps no append-only file.
+const WITHOUT_AOF: [&str; 2] = ["--appendonly", "no"];
+
+/// A `redis-server` with a blocking interface, killed on drop. By default, it has an append-only
+/// file that it never flushes, because `run` and `protect` refuse a Redis without one.
 pub struct RedisServer {
     /// The format of the records that the methods in [`crate::record`] create.
     pub format: RecordFormat,
@@ -33,6 +37,11 @@ pub struct RedisServer {
 impl RedisServer {
     pub fn start() -> RedisServer {
         RedisServer::start_with(&[])
+    }
+
+    /// For measurements that the disk must not affect.
+    pub fn without_aof() -> RedisServer {
+        RedisServer::start_with(&WITHOUT_AOF)
     }
 
     /// Appends `arguments` to the default `redis-server` arguments.
@@ -125,6 +134,10 @@ impl Redis {
         Redis::start_with(&[]).await
     }
 
+    pub async fn without_aof() -> Redis {
+        Redis::start_with(&WITHOUT_AOF).await
+    }
+
     /// Appends `arguments` to the default `redis-server` arguments.
     pub async fn start_with(arguments: &[&str]) -> Redis {
         let arguments = arguments
@@ -200,7 +213,7 @@ impl Redis {
         self.0.kill();
     }
 
-    /// Restarts on the same port. Data is lost unless persistence is on.
+    /// Restarts on the same port. Data is lost unless the test has passed `--appendonly` itself.
     pub async fn restart(&mut self) {
         self.kill();
         let RedisServer {
@@ -211,6 +224,11 @@ impl Redis {
         } = &self.0;
         let (directory, addr, arguments) =
             (directory.path().to_owned(), port.addr(), arguments.clone());
+        if !arguments.iter().any(|argument| argument == "--appendonly") {
+            // Redis 7 has a folder, and earlier versions a file.
+            let _ = std::fs::remove_dir_all(directory.join("appendonlydir"));
+            let _ = std::fs::remove_file(directory.join("appendonly.aof"));
+        }
         self.0.process = blocking(move || serve(directory, addr, &arguments)).await;
     }
 
@@ -301,6 +319,8 @@ fn serve(directory: PathBuf, addr: SocketAddr, arguments: &[String]) -> Process 
             "--save",
             "",
             "--appendonly",
+            "yes",
+            "--appendfsync",
             "no",
         ])
         .args(["--databases", "4", "--loglevel", "warning"])

@@ -37,7 +37,7 @@ pub struct Stock {
 
 impl Servers {
     pub fn one() -> Self {
-        Self::One(RedisServer::start())
+        Self::One(RedisServer::without_aof())
     }
 
     pub fn cluster() -> Self {
@@ -58,7 +58,7 @@ impl Servers {
 
 impl Stock {
     pub fn fill(servers: Servers, format: RecordFormat, records: u64) -> Fallible<Self> {
-        let source = RedisServer::start().writing(format);
+        let source = RedisServer::without_aof().writing(format);
         let originals = (0..)
             .zip(MIX)
             .map(|(number, (state, _))| original(&source, number, state));

@@ -43,7 +43,7 @@ pub struct Field {
 impl Field {
     /// Adds plain Envoy, both builds on both stores, and the Lua script, as listeners of one Envoy.
     pub fn enter_filters(&mut self, bench: &Bench) -> Fallible<()> {
-        let redis = RedisServer::start();
+        let redis = RedisServer::without_aof();
         let webdis = peer::webdis(redis.addr())?;
         let mut compact = on_redis("bench:");
         compact["redis"]["format"] = json!("compact");
@@ -103,7 +103,7 @@ impl Field {
         // Each step has its own instance and Redis: a race can leave a peer stuck, and an emptied
         // Redis has no sessions.
         let start = || -> Fallible<(Running, RedisServer)> {
-            let redis = RedisServer::start();
+            let redis = RedisServer::without_aof();
             let setup = Setup {
                 upstream: bench.upstream,
                 redis: redis.addr(),
