@@ -60,7 +60,8 @@ impl Harm {
             | Code::StreamIdleTimeout | Code::TrustRouteRetries | Code::UnknownKind
             | Code::UnreadFile | Code::UpgradeFilters => Self::Failures,
 
-            Code::Config | Code::ScopeForgeable => Self::ChosenRisk,
+            Code::Config | Code::ScopeForgeable | Code::StoreEviction | Code::StorePersistence
+            | Code::StoreReplica => Self::ChosenRisk,
 
             Code::Bypassed | Code::GrpcTranscoder | Code::MatcherSkips | Code::RequestChanged
             | Code::RouteStale | Code::RuleMethod | Code::RulePath | Code::RuleUnreachable

@@ -725,9 +725,33 @@ codes! {
         remedy: "Use a [body reader](reference/execution.md#the-body-reader). In a file of Envoy 1.35 or later, you can set \
             `allow_on_headers_stop_iteration: true` beside `vm_config` instead.",
     }
+    StoreEviction = "store-eviction" {
+        meaning: "Redis evicts keys when its memory is full, or doesn't say whether it does. The \
+            retry of a request whose record was evicted runs again. `validate` doesn't ask the \
+            store, so only the commands that connect to it report this finding.",
+        remedy: "Set `maxmemory-policy noeviction`, on a Redis that holds nothing else. If your \
+            provider hides `INFO`, check the policy in its console, and then allow the finding.",
+    }
     StorePerPod = "store-per-pod" {
         meaning: "The proxies have several pods, and each has its own embedded store.",
         remedy: "Keep the records in Redis, behind the [store service](deploy/store-service.md).",
+    }
+    StorePersistence = "store-persistence" {
+        meaning: "Redis keeps no append-only file. A crash loses the records since its last \
+            snapshot, and retries of those requests run again. `validate` doesn't ask the store, \
+            so only the commands that connect to it report this finding.",
+        remedy: "Run `CONFIG SET appendonly yes` and `CONFIG SET appendfsync always`, and then add \
+            both settings to Redis's file. If you only edit the file and restart Redis, it starts \
+            empty. Allow the finding if your provider persists each write in another way.",
+    }
+    StoreReplica = "store-replica" {
+        meaning: "Redis has a replica for which nobody is known to wait, or PostgreSQL has only \
+            asynchronous standbys. After a failover, the latest records may be missing, and \
+            retries of those requests run again. `validate` doesn't ask the store, so only the \
+            commands that connect to it report this finding.",
+        remedy: "For PostgreSQL, [set `synchronous_standby_names`](deploy/sql.md#standbys). For \
+            Redis, [let the store service wait](reference/redis.md#replicas) with `--min-replicas`, \
+            and then allow the finding. You can also allow it if you never promote the replica.",
     }
     StoreServiceHttp2 = "store-service-http2" {
         meaning: "The cluster or the `Service` of the [store service](deploy/store-service.md) is not HTTP/2.",

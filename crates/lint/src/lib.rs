@@ -43,6 +43,7 @@ use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
 
 pub use crate::codes::Code;
 pub use crate::loader::{ConfigLoader, LoadedConfig};
+pub use crate::report::acceptance::{accepting_comment, how_to_accept};
 pub use crate::report::allow::{ChangeComments, allowed_by_comments, allowed_warnings, is_allowed};
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;

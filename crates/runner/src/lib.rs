@@ -42,6 +42,7 @@ mod redis;
 mod settle;
 mod signals;
 mod state;
+pub mod store_findings;
 mod supervisor;
 mod watch;
 

@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use envoy_config::address::Address;
 use idempotency::config::DEFAULT_KEY_PREFIX;
-use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF};
+use idempotency::store::redis::eviction::Eviction;
 use idempotency::store::redis::version::{TOO_OLD, ignores_min_replicas};
+use idempotency_lint::Finding;
 use idempotency_options::RedisLogin;
 use idempotency_records::session::{Node, Session, Store};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 use idempotency_redis_client::{Certificates, Role};
 
 use crate::error::Error;
+use crate::store_findings;
 
 /// A Redis that has accepted the credentials.
 pub struct Redis {
@@ -30,7 +32,9 @@ pub struct RedisPrimaries {
     pub max_bytes: Option<u64>,
     /// Whether a replica is connected to one of its primaries.
     pub has_replica: bool,
-    /// The ways in which it can lose records, each as a sentence about "it".
+    /// Eviction and a missing append-only file, which the user must accept.
+    pub findings: Vec<Finding>,
+    /// The other ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
 }
 
@@ -84,7 +88,8 @@ impl RedisPrimaries {
     /// Fails if one of the servers is a replica.
     pub fn inspect(session: Session) -> Result<Self, Error> {
         let mut limits = Vec::new();
-        let mut risks = Vec::new();
+        let mut findings: Vec<Finding> = Vec::new();
+        let mut is_too_old = false;
         let mut has_replica = false;
         for node in &mut session.into_nodes()? {
             let replication = Info::read(node, "replication");
@@ -99,11 +104,19 @@ impl RedisPrimaries {
             has_replica |= replicas.is_some_and(|count| count != "0");
 
             let memory = Info::read(node, "memory");
-            for risk in find_risks(node, &memory) {
-                if !risks.contains(&risk) {
-                    risks.push(risk);
+            for finding in find_losses(node, &memory) {
+                if !findings
+                    .iter()
+                    .any(|known| known.message == finding.message)
+                {
+                    findings.push(finding);
                 }
             }
+
+            is_too_old |= Info::read(node, "server")
+                .get("redis_version")
+                .is_some_and(ignores_min_replicas);
+
             let limit = memory
                 .get("maxmemory")
                 .and_then(|bytes| bytes.parse::<u64>().ok());
@@ -117,7 +130,8 @@ impl RedisPrimaries {
         Ok(Self {
             max_bytes,
             has_replica,
-            risks,
+            findings,
+            risks: Vec::from_iter(is_too_old.then(|| TOO_OLD.to_owned())),
         })
     }
 }
@@ -166,28 +180,17 @@ fn names<'a>(seed: &Address, shards: impl Iterator<Item = &'a Shard>) -> Vec<Add
         .collect()
 }
 
-/// Lists the ways in which this node can lose records: eviction, no AOF, or an old version.
-fn find_risks(node: &mut Node, memory: &Info) -> Vec<String> {
-    let mut risks = Vec::new();
-
+/// Finds out whether this node may evict records, or keeps no append-only file.
+fn find_losses(node: &mut Node, memory: &Info) -> Vec<Finding> {
     let bytes = memory.get("maxmemory").unwrap_or_default();
     let policy = memory.get("maxmemory_policy").unwrap_or_default();
     let eviction = Eviction::from_info(bytes.as_bytes(), policy.as_bytes());
-    if eviction != Eviction::Keeps {
-        risks.push(eviction.to_string());
-    }
+    let mut findings = Vec::from_iter(store_findings::eviction(&eviction));
 
     if Info::read(node, "persistence").get("aof_enabled") == Some("0") {
-        risks.push(WITHOUT_AOF.to_owned());
+        findings.push(store_findings::without_aof());
     }
-
-    if Info::read(node, "server")
-        .get("redis_version")
-        .is_some_and(ignores_min_replicas)
-    {
-        risks.push(TOO_OLD.to_owned());
-    }
-    risks
+    findings
 }
 
 #[cfg(test)]

@@ -37,7 +37,9 @@ pub use self::forgotten::note_forgotten;
 pub use self::history_row::HistoryRow;
 pub use self::key::Key;
 pub use self::location::{Location, Opened, Purpose, URL};
-pub use self::postgres::{PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA};
+pub use self::postgres::{
+    ASYNCHRONOUS_STANDBYS, PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA, Standbys,
+};
 pub use self::server::ServerKind;
 pub use self::sqlite::{DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};
 pub use self::wire::{Call, encode_reply};

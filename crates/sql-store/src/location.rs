@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::backend::Backend;
 use crate::engine::{Engine, Reopen};
 use crate::error::{Error, ErrorKind};
-use crate::postgres::{self, Postgres};
+use crate::postgres::{self, Postgres, Standbys};
 use crate::server::ServerKind;
 use crate::{sqlite, typo};
 
@@ -115,6 +115,14 @@ impl Location {
         match self {
             Self::File(path) => Ok(path.is_file()),
             Self::Postgres(server) => postgres::has_table(server, timeout),
+        }
+    }
+
+    /// Whether a failover can lose records. It connects to a server, and changes nothing.
+    pub fn standbys(&self, timeout: Duration) -> Result<Standbys, Error> {
+        match self {
+            Self::File(_) => Ok(Standbys::Safe),
+            Self::Postgres(server) => Standbys::ask(server, timeout),
         }
     }
 

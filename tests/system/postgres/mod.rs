@@ -6,4 +6,5 @@ mod hidden_activity;
 mod second_connection;
 mod shop;
 mod slow_commits;
+mod standbys;
 mod timeout;

@@ -144,9 +144,9 @@ impl Comparison {
 
         for finding in &self.findings {
             if finding.severity == Severity::Error {
-                output.print_error(&error_line(describe(finding)));
+                output.print_error(&error_line(finding.describe()));
             } else {
-                output.warn(&describe(finding));
+                output.warn(&finding.describe());
             }
         }
     }
@@ -155,7 +155,7 @@ impl Comparison {
     pub fn add_to(&self, report: &mut Map<String, Value>) {
         if let Some(warnings) = report.get_mut("warnings").and_then(Value::as_array_mut) {
             for finding in &self.findings {
-                warnings.push(json!({ "line": null, "message": describe(finding) }));
+                warnings.push(json!({ "line": null, "message": finding.describe() }));
             }
         }
 
@@ -245,12 +245,5 @@ fn not_compared(error: &InputError) -> Finding {
             "the new file is not compared with the old one, so retries of earlier requests may run again: {error}"
         ),
         "pass the configuration that is running now to --against".to_owned(),
-    )
-}
-
-fn describe(finding: &Finding) -> String {
-    format!(
-        "{} [{}]\n  -> {}",
-        finding.message, finding.code, finding.advice
     )
 }

@@ -11,7 +11,7 @@ use crate::codes::Code;
 use crate::spelling::did_you_mean;
 
 /// Begins a comment that allows warnings of its file.
-const COMMENT: &str = "# validate --allow ";
+pub(super) const COMMENT: &str = "# validate --allow ";
 
 /// Whether the `# validate --allow changed-…` comments of a checked file count. Such a comment
 /// accepts a change for good, and so hides each later change of its kind.

@@ -34,6 +34,9 @@ pub struct Finding {
     /// The cluster that the message names, if nothing else tells the findings with this code apart.
     #[serde(skip)]
     pub cluster: Option<String>,
+    /// Whether a command that sets the filter up stops at this warning until the user accepts it.
+    #[serde(skip)]
+    pub needs_acceptance: bool,
     /// The code under which version 0.8.0 reports this warning. Allowances for that one cover it
     /// too.
     #[serde(skip)]
@@ -78,6 +81,7 @@ impl Finding {
             resource: None,
             rule: None,
             cluster: None,
+            needs_acceptance: false,
             legacy_code: None,
             validate_advice: "",
         }

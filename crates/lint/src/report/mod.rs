@@ -6,6 +6,7 @@
 //! `--allow route-retries@routes.yaml` covers it ([`allow`]). [`print`](mod@print) writes what is
 //! left as text or JSON, and [`explain`] says what its code means.
 
+pub mod acceptance;
 pub mod allow;
 pub mod explain;
 mod finding;

@@ -14,6 +14,7 @@ mod session;
 mod setup;
 mod size;
 mod stalls;
+mod standbys;
 mod sweep;
 mod tls;
 
@@ -33,6 +34,7 @@ pub use self::server::{PASSWORD, Postgres};
 use self::session::{Failure, Parameter, Session};
 use self::size::Files;
 use self::stalls::HIDDEN_ACTIVITY;
+pub use self::standbys::{ASYNCHRONOUS_STANDBYS, Standbys};
 use self::sweep::{Sweeper, stored_expiry};
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};

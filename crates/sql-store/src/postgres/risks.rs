@@ -4,6 +4,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::session::Session;
+use super::standbys::{self, ASYNCHRONOUS_STANDBYS};
 use super::{column, first};
 use crate::backend::signed;
 use crate::error::Error;
@@ -22,12 +23,7 @@ const RISKS: [(&str, &str); 9] = [
         "current_setting('synchronous_commit') = 'local' AND current_setting('synchronous_standby_names') <> ''",
         "synchronous_commit is local. The store's own transactions wait for the standby all the same",
     ),
-    (
-        "EXISTS (SELECT FROM pg_stat_replication WHERE state IS DISTINCT FROM 'backup')
-            AND current_setting('synchronous_standby_names') = ''",
-        "its standbys are asynchronous, so a failover can lose records, and their keys run again: set synchronous_standby_names. \
-         Payments then get 503 while no such standby answers",
-    ),
+    (standbys::ARE_ASYNCHRONOUS, ASYNCHRONOUS_STANDBYS),
     (
         "records.relpersistence <> 'p'",
         "its table is unlogged, so a crash or a failover loses all records, and their keys run again: \

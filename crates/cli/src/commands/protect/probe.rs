@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use idempotency::config::Config;
+use idempotency_lint::Finding;
 use idempotency_manifest::{InputError, Plugin};
 use idempotency_options::{Client, Database, EnvoySection, RedisStore, Store, StoreArgs};
 use idempotency_records::scan::Selection;
 use idempotency_records::session::{LOGIN_ADVICE, Session};
 use idempotency_records::store::Records;
-use idempotency_runner::{Redis, RedisPrimaries};
+use idempotency_runner::{Redis, RedisPrimaries, store_findings};
 use idempotency_transport::read_password;
 
 use crate::capacity::{self, Server};
@@ -20,13 +21,6 @@ use crate::generated::link::DEFAULT_CA;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const REMEDY: &str = "check envoy.store and its credentials, or start the store. If this machine can't use the store, \
     for example in CI or during an outage, pass --offline";
-const REPLICA: &str = "Redis has a replica, but Envoy can't wait until a record has been replicated. After a failover, \
-    the latest records may be missing, so retries of those payments can run again\n  -> add envoy.store_service, and \
-    start `run` or `serve-store` with --min-replicas (docs/reference/redis.md#replicas). Alternatively, use PostgreSQL with a \
-    synchronous standby, or never promote the replica";
-const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until each record has been \
-    replicated, retries of the latest payments can run again after a failover\n  -> make sure that you start `run` or \
-    `serve-store` with --min-replicas (docs/reference/redis.md#replicas). `protect` can't check that";
 
 /// The clients of the stores give advice for a command with flags.
 #[rustfmt::skip]
@@ -95,13 +89,13 @@ impl<'a> Probe<'a> {
             Store::Unnamed => {}
             Store::Redis(redis) if self.section.store.is_reached_directly() => {
                 let redis = ask_as_envoy((**redis).clone(), self.section, config)?;
-                self.note_redis(&redis.primaries, REPLICA);
+                self.note_redis(&redis.primaries, store_findings::replica);
             }
             Store::Redis(redis) => {
                 let store = redis.session(TIMEOUT).map_err(with_remedy)?;
                 let session = Session::open(store).map_err(with_remedy)?;
                 let primaries = RedisPrimaries::inspect(session).map_err(with_remedy)?;
-                self.note_redis(&primaries, REPLICA_BEHIND_SERVICE);
+                self.note_redis(&primaries, store_findings::replica_behind_service);
             }
             Store::Database(database) => {
                 has_table(database)?;
@@ -123,16 +117,16 @@ impl<'a> Probe<'a> {
         }
     }
 
-    fn note_redis(&mut self, primaries: &RedisPrimaries, replica_warning: &str) {
+    fn note_redis(&mut self, primaries: &RedisPrimaries, replica: fn() -> Finding) {
         self.server = Server::Redis {
             max_memory: primaries.max_bytes,
         };
 
         let risks = primaries.risks.iter().map(|risk| format!("Redis: {risk}"));
         self.warnings.extend(risks);
-        if primaries.has_replica {
-            self.warnings.push(replica_warning.to_owned());
-        }
+        let replica = primaries.has_replica.then(replica);
+        let findings = primaries.findings.iter().chain(&replica);
+        self.warnings.extend(findings.map(Finding::describe));
     }
 
     /// Whether a database has the table of records, or a Redis has a record.

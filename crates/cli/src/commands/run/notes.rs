@@ -1,7 +1,7 @@
 //! What the start lines say about the store and the rules.
 
 use idempotency::config::{Config, OnAbandoned, OnFailure, StoreConfig};
-use idempotency_runner::{Database, Started};
+use idempotency_runner::{Database, Started, store_findings};
 use idempotency_sql_store::{Location, NEW_STORE_RISK};
 
 use crate::capacity::{self, Server};
@@ -58,6 +58,11 @@ fn size(bytes: u64) -> String {
 pub fn risks(started: &Started<'_>) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(redis) = started.redis {
+        let replica = redis.primaries.has_replica.then(store_findings::replica);
+        for finding in redis.primaries.findings.iter().chain(&replica) {
+            lines.push(format!("{WARNING_LABEL} {}", finding.describe()));
+        }
+
         for risk in &redis.primaries.risks {
             lines.push(format!("{WARNING_LABEL} Redis: {risk}"));
         }

@@ -27,6 +27,13 @@ const OF_MESHES: [Code; 11] = [
     Code::UnknownKind,
 ];
 
+/// The codes that only a running store can cause.
+const OF_STORES: [Code; 3] = [
+    Code::StoreEviction,
+    Code::StorePersistence,
+    Code::StoreReplica,
+];
+
 #[test]
 fn each_remedy_ends_its_warning_and_causes_no_other() {
     let mut generated = Generated::default();
@@ -49,9 +56,9 @@ fn each_remedy_ends_its_warning_and_causes_no_other() {
 /// `followed` has the messages whose remedies have worked. They must include each code that a
 /// single bootstrap can get, and each remedy for a route that falls back to inline.
 fn assert_each_code_and_remedy_has_a_row(followed: &[String]) {
-    let of_bootstraps = Code::ALL
-        .iter()
-        .filter(|code| !OF_MESHES.contains(code) && !needs_against(**code));
+    let of_bootstraps = Code::ALL.iter().filter(|code| {
+        !OF_MESHES.contains(code) && !OF_STORES.contains(code) && !needs_against(**code)
+    });
     let mut missing: Vec<String> = of_bootstraps.map(|code| format!("[{code}]")).collect();
     missing.extend(remedy::ALL.iter().map(ToString::to_string));
     missing.retain(|text| !followed.iter().any(|message| message.contains(text)));

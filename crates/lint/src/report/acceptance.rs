@@ -1,0 +1,45 @@
+//! The warnings that stop a set-up until the user accepts them, and how their message says so.
+//!
+//! Each can run a request twice or give one caller another's response, and only the user can tell
+//! whether it does.
+
+use idempotency_manifest::Span;
+
+use super::allow::COMMENT;
+use super::{Finding, Severity};
+use crate::codes::Code;
+
+impl Finding {
+    /// A way in which a running store can lose records. No file has a line for it.
+    pub fn about_store(code: Code, problem: String, remedy: String) -> Self {
+        let mut finding = Self::new(Severity::Warning, code, ("", Span::NONE), problem, remedy);
+        finding.needs_acceptance = true;
+        finding
+    }
+
+    /// The problem, its code and the safe remedy.
+    pub fn describe(&self) -> String {
+        format!("{} [{}]\n  -> {}", self.message, self.code, self.advice)
+    }
+
+    /// The same, followed by the comment that accepts the finding for good in `file`.
+    pub fn describe_refusal(&self, file: &str) -> String {
+        format!(
+            "{}\n  -> {}",
+            self.describe(),
+            how_to_accept(self.code, file)
+        )
+    }
+}
+
+/// The comment that accepts the findings with this code.
+pub fn accepting_comment(code: &str) -> String {
+    format!("{COMMENT}{code}")
+}
+
+/// Says which line to add to `file`, to accept the findings with this code for good.
+pub fn how_to_accept(code: Code, file: &str) -> String {
+    let comment = accepting_comment(code.name());
+
+    format!("to accept this for good, add the line `{comment}` to {file}")
+}

@@ -1,0 +1,71 @@
+//! Gives a code to each way in which a store can lose records, so that a user can accept it.
+
+use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF};
+use idempotency_lint::{Code, Finding};
+use idempotency_sql_store::{ASYNCHRONOUS_STANDBYS, Standbys};
+
+const REPLICA: &str = "Redis has a replica, but Envoy can't wait until a record has been replicated. After a failover, \
+    the latest records may be missing, so retries of those payments can run again";
+const REPLICA_REMEDY: &str = "put the store service in front of Redis, and start it with --min-replicas \
+    (docs/reference/redis.md#replicas). Alternatively, use PostgreSQL with a synchronous standby, or never promote the replica";
+const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until each record has been \
+    replicated, retries of the latest payments can run again after a failover";
+const REPLICA_BEHIND_SERVICE_REMEDY: &str = "make sure that you start `run` or `serve-store` with --min-replicas \
+    (docs/reference/redis.md#replicas). This command can't check that";
+const HIDDEN_STANDBYS: &str = "PostgreSQL hides its standbys from this user, and its commits wait for none. If it has \
+    a standby, a failover can lose records, and their keys run again";
+const HIDDEN_STANDBYS_REMEDY: &str =
+    "if it has a standby, set synchronous_standby_names (docs/deploy/sql.md#standbys)";
+
+/// A Redis that doesn't tell its policy may evict.
+pub(crate) fn eviction(eviction: &Eviction) -> Option<Finding> {
+    let may_evict = *eviction != Eviction::Keeps;
+
+    may_evict.then(|| from_sentence(Code::StoreEviction, "Redis", &eviction.to_string(), ": "))
+}
+
+pub(crate) fn without_aof() -> Finding {
+    let mut finding = from_sentence(Code::StorePersistence, "Redis", WITHOUT_AOF, ". Unless ");
+    finding.advice.insert_str(0, "unless ");
+    finding
+}
+
+/// For a Redis with a replica, to which Envoy connects itself.
+pub fn replica() -> Finding {
+    Finding::about_store(Code::StoreReplica, REPLICA.into(), REPLICA_REMEDY.into())
+}
+
+/// For a Redis with a replica, behind a store service whose arguments are unknown.
+pub fn replica_behind_service() -> Finding {
+    Finding::about_store(
+        Code::StoreReplica,
+        REPLICA_BEHIND_SERVICE.into(),
+        REPLICA_BEHIND_SERVICE_REMEDY.into(),
+    )
+}
+
+pub fn standbys(standbys: Standbys) -> Option<Finding> {
+    let code = Code::StoreReplica;
+
+    match standbys {
+        Standbys::Safe => None,
+        Standbys::Asynchronous => Some(from_sentence(
+            code,
+            "PostgreSQL",
+            ASYNCHRONOUS_STANDBYS,
+            ": ",
+        )),
+        Standbys::Hidden => Some(Finding::about_store(
+            code,
+            HIDDEN_STANDBYS.into(),
+            HIDDEN_STANDBYS_REMEDY.into(),
+        )),
+    }
+}
+
+/// Splits a sentence of the logs, in which the remedy follows `separator`.
+fn from_sentence(code: Code, server: &str, sentence: &str, separator: &str) -> Finding {
+    let (problem, remedy) = sentence.split_once(separator).unwrap_or((sentence, ""));
+
+    Finding::about_store(code, format!("{server}: {problem}"), remedy.to_owned())
+}
