@@ -36,6 +36,8 @@ pub struct AccessLogEntry {
     fetch_site: Option<String>,
     /// Set if a peer that is not trusted has sent forwarding headers.
     forwarded: Option<String>,
+    /// Set if such a peer has sent the scope's header, and the request was not forwarded.
+    hidden_scope: Option<String>,
     is_execution: bool,
     content_type: Option<String>,
     /// The name of an open request, in the entries that only a stop gets.
@@ -164,6 +166,10 @@ impl AccessLogEntry {
 
     pub const fn sets_cookie(&self) -> bool {
         self.set_cookie.is_some()
+    }
+
+    pub const fn has_hidden_scope(&self) -> bool {
+        self.hidden_scope.is_some()
     }
 
     pub const fn has_lost_forwarding_headers(&self) -> bool {

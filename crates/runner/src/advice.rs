@@ -10,6 +10,7 @@ pub enum Advice {
     KeepCookies,
     SetCors,
     TrustProxy,
+    TrustScope,
 }
 
 impl Advice {
@@ -34,6 +35,12 @@ impl Advice {
         if entry.has_lost_forwarding_headers() && !matches!(trust, Trust::Nobody) {
             advice.push(Self::TrustProxy);
         }
+        let lacks_scope = request
+            .as_ref()
+            .is_some_and(|request| request.outcome == "refused.invalid-scope");
+        if lacks_scope && entry.has_hidden_scope() {
+            advice.push(Self::TrustScope);
+        }
         advice
     }
 
@@ -51,6 +58,11 @@ impl Advice {
             Self::TrustProxy => {
                 "the X-Forwarded-* headers of a peer that is not trusted were removed, so the service doesn't see its client's \
                  address and protocol. If that peer is your proxy, name it with --trusted-proxy"
+            }
+            Self::TrustScope => {
+                "a request was refused, because the header that identifies its caller came from a peer that is not trusted. If \
+                 that peer is your proxy, name it with --trusted-proxy. If the header's value is a secret such as an API key, \
+                 accept it from every peer with the comment `# validate --allow scope-forgeable` in your file"
             }
         }
     }

@@ -135,13 +135,21 @@ impl EnvoyFiles {
     pub fn write_routes(&self, plugin: &Plugin) -> Result<(), Error> {
         self.write(
             ROUTES,
-            self.run.routes(plugin.timeout, plugin.idle_timeout()),
+            self.run.routes(
+                &plugin.hidden_headers,
+                plugin.timeout,
+                plugin.idle_timeout(),
+            ),
         )?;
         let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
         self.write(
             EXECUTION_ROUTES,
-            self.run
-                .execution_routes(&plugin.config, longest, plugin.hang_timeout()),
+            self.run.execution_routes(
+                &plugin.config,
+                &plugin.hidden_headers,
+                longest,
+                plugin.hang_timeout(),
+            ),
         )
     }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use envoy_config::defaults::TIMEOUT;
 use envoy_config::max_client_wait;
-use envoy_config::run::ForwardedKey;
+use envoy_config::run::{ForwardedKey, HiddenHeader};
 use idempotency::config::{Config, ConfigWarning, InFlight};
-use idempotency_lint::{allowed_warnings, rule_warnings, run_warnings};
+use idempotency_lint::{Code, allowed_by_comments, allowed_warnings, rule_warnings, run_warnings};
 use idempotency_manifest::{File, Node};
 use idempotency_options::Completed;
 
@@ -27,6 +27,8 @@ pub struct Plugin {
     pub execute_timeout: Option<Duration>,
     /// What `--forward-key-as` does under these rules.
     pub forwarded_key: Option<ForwardedKey>,
+    /// The headers that the filter sees only from trusted peers.
+    pub hidden_headers: Vec<HiddenHeader>,
 }
 
 impl Plugin {
@@ -77,6 +79,16 @@ impl Plugin {
         let forwarded_key = setup.settings.forwarded_key(&config);
         let forwarded_key = forwarded_key.map_err(|error| error.on_command_line())?;
 
+        let accepted = allowed_by_comments(&file.bytes);
+        let hidden_headers = if accepted
+            .iter()
+            .any(|code| code == Code::ScopeForgeable.name())
+        {
+            Vec::new()
+        } else {
+            HiddenHeader::all(&config, &proxy.trust)
+        };
+
         Ok(Self {
             json,
             config,
@@ -85,6 +97,7 @@ impl Plugin {
             timeout,
             execute_timeout,
             forwarded_key,
+            hidden_headers,
         })
     }
 

@@ -27,6 +27,7 @@ mod shadow;
 mod slow_envoy;
 mod sqlite;
 mod tls;
+mod trusted_scope;
 mod uncovered;
 mod unusual;
 mod urls;

@@ -39,6 +39,12 @@ pub enum Trust {
     Nobody,
 }
 
+impl Trust {
+    pub const fn has_proxies(&self) -> bool {
+        matches!(self, Self::LoopbackAnd(_))
+    }
+}
+
 #[derive(Template)]
 #[template(path = "run/listener.yaml", escape = "none")]
 struct Ingress<'a> {

@@ -15,6 +15,7 @@
 
 mod clusters;
 mod headers;
+mod hidden_headers;
 pub(crate) mod jwt;
 mod key;
 mod listener;
@@ -28,6 +29,7 @@ use askama::Template;
 use idempotency::config::Config;
 
 pub use self::clusters::Redis;
+pub use self::hidden_headers::HiddenHeader;
 pub use self::jwt::{Jwt, Keys};
 pub use self::key::ForwardedKey;
 pub use self::listener::{Trust, forwarded_names, has_peer_as_caller};
@@ -161,7 +163,7 @@ impl Run {
 
     /// Renders the routes of the listener for clients. The service has `timeout` to begin its
     /// response.
-    pub fn routes(&self, timeout: Duration, idle: Duration) -> String {
+    pub fn routes(&self, hidden: &[HiddenHeader], timeout: Duration, idle: Duration) -> String {
         let limit = Limit::UntilResponse(Seconds::Millis(timeout));
         let mut routes = if self.is_transparent {
             vec![
@@ -173,7 +175,7 @@ impl Run {
         };
         routes.push(Route::new(Requests::All, limit));
 
-        self.routes_file(routes::INGRESS, routes, idle)
+        self.routes_file(routes::INGRESS, routes, hidden, idle)
     }
 
     /// The routes of the execution listener. `config` is the current plugin configuration, which
@@ -181,6 +183,7 @@ impl Run {
     pub fn execution_routes(
         &self,
         config: &Config,
+        hidden: &[HiddenHeader],
         execute_timeout: Duration,
         idle: Duration,
     ) -> String {
@@ -192,11 +195,17 @@ impl Run {
             has_pause,
             ..Route::new(Requests::All, limit)
         };
-        self.routes_file(routes::EXECUTION, vec![route], idle)
+        self.routes_file(routes::EXECUTION, vec![route], hidden, idle)
     }
 
     /// Renders a route table. With gRPC, each route is preceded by one for gRPC calls.
-    fn routes_file(&self, name: &'static str, routes: Vec<Route>, idle: Duration) -> String {
+    fn routes_file(
+        &self,
+        name: &'static str,
+        routes: Vec<Route>,
+        hidden: &[HiddenHeader],
+        idle: Duration,
+    ) -> String {
         let grpc_flags: &[bool] = if self.has_grpc() {
             &[true, false]
         } else {
@@ -207,6 +216,7 @@ impl Run {
             name,
             upstream: &self.upstream,
             forwarded_key: self.forwarded_key.as_ref(),
+            hidden,
             protocols: grpc_flags,
             routes,
             idle: Seconds::Millis(idle),

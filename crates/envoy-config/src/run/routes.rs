@@ -4,6 +4,7 @@ use askama::Template;
 use idempotency::config::SAFE_METHODS;
 use idempotency::http::header_names::REMOVED;
 
+use super::hidden_headers::HiddenHeader;
 use super::key::ForwardedKey;
 use crate::address::Address;
 use crate::blocks::{PauseRoute, PausedRequests, Routes, Scalar, Seconds};
@@ -21,6 +22,7 @@ pub struct RoutesFile<'a> {
     pub name: &'static str,
     pub upstream: &'a Address,
     pub forwarded_key: Option<&'a ForwardedKey>,
+    pub hidden: &'a [HiddenHeader],
     /// Whether a route is for gRPC calls, in the order of the routes.
     pub protocols: &'static [bool],
     pub routes: Vec<Route>,
@@ -54,6 +56,16 @@ pub enum Limit {
     UntilResponse(Seconds),
     /// The time until the response ends.
     Whole(Seconds),
+}
+
+impl RoutesFile<'_> {
+    /// The headers that the virtual hosts copy, and which the service must not get.
+    fn copied_headers(&self) -> Vec<String> {
+        let of_key = self.forwarded_key.iter().flat_map(|key| &key.removed);
+        let aliases = self.hidden.iter().map(|header| &header.alias);
+
+        of_key.chain(aliases).cloned().collect()
+    }
 }
 
 impl Route {

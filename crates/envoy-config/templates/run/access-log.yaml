@@ -21,6 +21,7 @@ access_log:
         fetch_site: "%REQ(sec-fetch-site):20%"
         {%- if let Peers::Others { .. } = peers %}
         forwarded: "%DYNAMIC_METADATA(idempotency:forwarded)%"
+        hidden_scope: "%REQ(x-idempotency-forwarded-scope-0):1%"
         {%- endif %}
         {%- if run.jwt.is_some() %}
         token_failure: "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:idempotency-failure:message)%"

@@ -24,6 +24,14 @@ http_filters:
 - {% filter indent(2) %}{% include "run/one-key.yaml" %}{% endfilter %}
 {%- endif %}
 {%- endif %}
+{%- if let Peers::Others { .. } = peers %}
+{%- if run.trust.has_proxies() %}
+# The routes name the headers, because those change with the rules.
+- name: hide_scope
+  typed_config:
+    "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
+{%- endif %}
+{%- endif %}
 - name: idempotency
   config_discovery:
     config_source:

@@ -1,9 +1,9 @@
 resources:
 - "@type": type.googleapis.com/envoy.config.route.v3.RouteConfiguration
   name: {{ name }}
-  {%- if let Some(key) = forwarded_key %}
-  # Envoy removes these after the virtual host has copied the key.
-  request_headers_to_remove: [{% for header in key.removed %}"{{ header }}"{% if !loop.last %}, {% endif %}{% endfor %}]
+  {%- if !self.copied_headers().is_empty() %}
+  # Envoy removes these after the virtual host has copied them.
+  request_headers_to_remove: [{% for header in self.copied_headers() %}"{{ header }}"{% if !loop.last %}, {% endif %}{% endfor %}]
   {%- endif %}
   virtual_hosts:
   {%- for is_hostless in [false, true] %}
@@ -17,8 +17,27 @@ resources:
   - name: payments
     domains: ["*"]
   {%- endif %}
-    {%- if let Some(key) = forwarded_key %}
+    {%- if !hidden.is_empty() %}
+    # Only the filter chain for untrusted peers has this filter.
+    typed_per_filter_config:
+      hide_scope:
+        "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutationPerRoute
+        mutations:
+          request_mutations:
+          {%- for header in hidden %}
+          {%- if let Some(value) = header.value %}
+          - append: { header: { key: {{ header.alias }}, value: {{ value }} } }
+          {%- endif %}
+          - remove: {{ header.name }}
+          {%- endfor %}
+    {%- endif %}
+    {%- if forwarded_key.is_some() || !hidden.is_empty() %}
     request_headers_to_add:
+    {%- endif %}
+    {%- for header in hidden %}
+    - { append_action: ADD_IF_ABSENT, header: { key: {{ header.name }}, value: "%REQ({{ header.alias }})%" } }
+    {%- endfor %}
+    {%- if let Some(key) = forwarded_key %}
     {%- for source in key.sources %}
     - { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: "{{ key.name }}", value: "%REQ({{ source }})%" } }
     {%- endfor %}
