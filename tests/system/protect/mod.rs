@@ -18,6 +18,7 @@ mod postgres;
 mod recipes;
 mod report;
 mod running;
+mod secrets;
 mod section;
 mod stores;
 mod tls;

@@ -1,5 +1,7 @@
 //! The files that `protect` reads and writes.
 
+mod secrets;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -52,6 +54,9 @@ impl Files {
         let is_module_new = !has_module(&module, &bootstrap)?;
 
         let last = Last::read(&output, settings)?;
+        let last_file = last.as_ref().map(|last| &last.file);
+        secrets::check(&bootstrap, &output, last_file)?;
+
         let earlier_output = match last {
             Some(_) => None,
             None => search::all_outputs(settings, &[&output, bootstrap.name.as_ref()]).pop(),
@@ -169,6 +174,7 @@ fn check_destinations(settings: &Path, section: &EnvoySection) -> Result<(), Fai
         Some(&section.file),
         store.password_file.as_ref(),
         store.ca_file.as_ref(),
+        store.token_file.as_ref(),
     ];
 
     let mut taken = vec![settings.to_owned()];
