@@ -13,7 +13,7 @@ USAGE='usage: restart-service --admin URL [OPTION]... -- COMMAND...
 
 Pauses the requests to a service, waits for its running payments, runs COMMAND, and ends the pause.
 
-  --admin URL        the admin interface of Envoy, or the path of its socket; once for each Envoy
+  --admin URL        the admin interface of Envoy, or unix:PATH for its socket; once for each Envoy
   --cluster NAME     the cluster that your routes name; may be repeated. Default: those of "idempotency run"
   --payments-only    let other requests pass. Where Envoy has no route for that, pause all requests
   --ready URL        keep the pause until this URL of the service answers with 2xx
@@ -122,9 +122,20 @@ check_ready_url() {
     esac
 }
 
+# A socket gets its absolute path, so that runs in different folders take the same lock. With a port, unix is a host.
+admin_address() {
+    if [[ $1 == unix:/* ]]; then
+        echo "${1#unix:}"
+    elif [[ $1 == unix:* && ! $1 =~ ^unix:[0-9]+/?$ ]]; then
+        echo "$(pwd -P)/${1#unix:}"
+    else
+        echo "$1"
+    fi
+}
+
 set_option() {
     case $1 in
-        --admin) admins+=("$2") ;;
+        --admin) admins+=("$(admin_address "$2")") ;;
         --cluster) named_clusters+=("$2") ;;
         --ready) ready_url=$2 ;;
         --timeout) timeout=$2 ;;
@@ -229,7 +240,7 @@ resume_command() {
 plan_pause() {
     local admin=$1 routes=$2 listing gauges cluster
     if ! listing=$(ask "$admin" /clusters) || ! gauges=$(ask "$admin" "$GAUGES"); then
-        say "can't read /clusters and /stats at $admin. Check that Envoy's admin interface answers there, and its allow_paths. \`idempotency run\` opens it only with \`admin\`"
+        say "can't read /clusters and /stats at $admin. Check that Envoy's admin interface answers there, that this user may use its socket, and its allow_paths. \`idempotency run\` opens it only with \`admin\`"
         return 1
     fi
 

@@ -131,7 +131,7 @@ fn assert_is_hardened(lines: &[Line]) {
 fn assert_validates_at_the_start_and_drains_at_the_stop(lines: &[Line]) {
     assert!(service_values(lines, "ExecStartPre")[0].contains("--mode validate"));
     assert!(service_values(lines, "ExecStart")[0].contains("--reject-unknown-dynamic-fields"));
-    assert!(service_values(lines, "ExecStop")[0].contains("/drain_listeners?inboundonly&graceful"));
+    assert!(service_values(lines, "ExecStop")[1].contains("/drain_listeners?inboundonly&graceful"));
 }
 
 /// The stop has two waits, each under `timeout SECONDS`. Each is longer than an execution may take,

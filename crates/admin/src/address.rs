@@ -4,12 +4,13 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use envoy_config::admin_address::AdminAddress;
 use url::Url;
 
 /// A busy Envoy with a large configuration needs several seconds to print it.
 pub const PATIENCE: Duration = Duration::from_secs(15);
 
-const SOCKET_PREFIX: &str = "unix:";
+const SOCKET_PREFIX: &str = AdminAddress::SOCKET_PREFIX;
 
 /// Where an admin interface listens.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,8 +1,11 @@
 //! A client for Envoy's admin interface.
 
+use std::fs::File;
 use std::io::Read as _;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use idempotency_transport::innermost_cause;
@@ -16,6 +19,8 @@ use crate::stats::Stats;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_RESPONSE_BYTES: u64 = 256 << 20;
+/// What Linux has room for in the address of a socket.
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 #[derive(Clone)]
 pub struct Admin {
@@ -23,6 +28,8 @@ pub struct Admin {
     /// Without a final slash.
     base: String,
     timeout: Duration,
+    /// The folder through whose descriptor the client finds its socket.
+    _folder: Option<Arc<File>>,
 }
 
 /// Why a call has no result.
@@ -64,7 +71,15 @@ impl Admin {
     }
 
     pub fn from_socket(socket: &Path) -> Result<Self, String> {
-        Self::new(http::client().unix_socket(socket), "http://admin")
+        let (path, folder) = match shorten(socket) {
+            Some((path, folder)) => (path, Some(Arc::new(folder))),
+            None => (socket.to_owned(), None),
+        };
+
+        Ok(Self {
+            _folder: folder,
+            ..Self::new(http::client().unix_socket(path), "http://admin")?
+        })
     }
 
     fn new(builder: ClientBuilder, base: &str) -> Result<Self, String> {
@@ -76,6 +91,7 @@ impl Admin {
             client: builder.build().map_err(describe)?,
             base: base.to_owned(),
             timeout: TIMEOUT,
+            _folder: None,
         })
     }
 
@@ -215,4 +231,16 @@ pub fn stats_path(pattern: &str) -> String {
     let pattern =
         percent_encoding::utf8_percent_encode(pattern, percent_encoding::NON_ALPHANUMERIC);
     format!("/stats?filter={pattern}")
+}
+
+/// Returns another path for a socket whose own is too long, and the folder that must stay open for
+/// it. Envoy can listen there, because it works in that folder.
+fn shorten(socket: &Path) -> Option<(PathBuf, File)> {
+    if socket.as_os_str().len() <= MAX_SOCKET_PATH_BYTES {
+        return None;
+    }
+
+    let folder = File::open(socket.parent()?).ok()?;
+    let path = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
+    Some((path.join(socket.file_name()?), folder))
 }

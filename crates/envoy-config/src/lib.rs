@@ -19,6 +19,7 @@
 //! needs, and [`timeouts`] what their time limits mean.
 
 pub mod address;
+pub mod admin_address;
 pub mod blocks;
 pub mod defaults;
 mod limits;
@@ -34,5 +35,5 @@ pub mod timeouts;
 
 pub use blocks::{capabilities, framing, lua_filter, lua_source};
 pub use limits::{ROUTE_SECONDS, buffer_limit, largest_body, max_client_wait, route_timeout};
-pub use scope::scope_parts;
+pub use scope::{SUBJECT, caller_headers, has_authorization, has_subject, scope_parts};
 pub use shipped::shipped;

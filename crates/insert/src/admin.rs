@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use envoy_config::admin_address::AdminAddress;
+use envoy_config::blocks::Scalar;
 use idempotency_manifest::Manifest;
 use idempotency_manifest::edit::{EditError, Part};
 use idempotency_model::envoy::Address;
@@ -11,17 +13,20 @@ use crate::notices::Notices;
 use crate::resources::runtime;
 use crate::warnings::Harm;
 
+/// Only the owner may connect. Envoy wants the number in decimal.
+const SOCKET_MODE: u32 = 0o600;
+
 /// The settings `envoy.admin` and `envoy.admin_layer`. The default adds nothing.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct AdminSettings {
+pub struct AdminSettings<'a> {
     /// For a file without an admin interface.
-    pub address: Option<SocketAddr>,
+    pub address: Option<&'a AdminAddress>,
     pub has_layer: bool,
 }
 
 pub fn add(
     manifest: &Manifest,
-    settings: AdminSettings,
+    settings: AdminSettings<'_>,
     root: &mut Part,
     notices: &mut Notices,
 ) -> Result<(), EditError> {
@@ -42,10 +47,10 @@ pub fn add(
         }
         (None, Some(asked)) => {
             add_interface(asked, root, notices)?;
-            asked.ip().is_loopback()
+            asked.is_on_this_machine()
         }
         (None, None) => {
-            let message = "envoy.admin_layer has no effect without an admin interface. Add `admin: 127.0.0.1:9901` to \
+            let message = "envoy.admin_layer has no effect without an admin interface. Add `admin: unix:admin.sock` to \
                 the section `envoy`";
             notices
                 .warnings
@@ -74,15 +79,27 @@ pub fn add(
 }
 
 fn add_interface(
-    address: SocketAddr,
+    address: &AdminAddress,
     root: &mut Part,
     notices: &mut Notices,
 ) -> Result<(), EditError> {
-    let socket = format!(
-        "{{ socket_address: {{ address: \"{}\", port_value: {} }} }}",
-        address.ip(),
-        address.port()
-    );
+    let (socket, access) = match address {
+        AdminAddress::Port(address) => (
+            format!(
+                "{{ socket_address: {{ address: \"{}\", port_value: {} }} }}",
+                address.ip(),
+                address.port()
+            ),
+            "Anyone who can reach this address can stop Envoy",
+        ),
+        AdminAddress::Socket(path) => (
+            format!(
+                "{{ pipe: {{ path: {}, mode: {SOCKET_MODE} }} }}",
+                Scalar::json(path)
+            ),
+            "Only Envoy's user and root can use this socket",
+        ),
+    };
 
     // An `admin` without an address opens no port, and may have other settings.
     match root.get_mut("admin") {
@@ -91,8 +108,7 @@ fn add_interface(
     }
 
     notices.changes.push(Diagnostic::general(format!(
-        "the admin interface is at {address}, so that you can read the metrics and drain Envoy. Anyone who can reach \
-         this address can stop Envoy"
+        "the admin interface is at {address}, so that you can read the metrics and drain Envoy. {access}"
     )));
     Ok(())
 }

@@ -82,7 +82,7 @@ pub struct Insertion<'a> {
     pub store: Option<Store>,
     /// A YAML map to note in the cluster of the store, for the commands that read the result.
     pub store_notes: Option<&'a str>,
-    pub admin: AdminSettings,
+    pub admin: AdminSettings<'a>,
     /// Each by its name or its port. Without any, the file must have one listener for HTTP.
     pub listeners: &'a [String],
     /// The names of the unknown settings that the user says keep their meaning.

@@ -2,10 +2,10 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
-use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use envoy_config::address::Address;
+use idempotency_admin::Admin;
 use idempotency_admin::address::Address as AdminAddress;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
@@ -48,7 +48,7 @@ pub fn check_admin_is_free(admin: &AdminAddress) -> Result<(), Error> {
                 .into_iter()
                 .try_for_each(|address| check_bind(SETTING, address))
         }
-        AdminAddress::Socket(path) if UnixStream::connect(path).is_ok() => {
+        AdminAddress::Socket(path) if Admin::at(admin).is_ok_and(|admin| !admin.is_closed()) => {
             Err(Error::usage(format!(
                 "{} is already in use: stop the program that listens there, or choose another path with {SETTING}. \
                  {IF_ENVOY}",

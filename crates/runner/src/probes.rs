@@ -3,17 +3,22 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use idempotency_admin::Admin;
 use idempotency_settle::{Metrics, PROMETHEUS};
 use idempotency_store_service::{HealthSource, serve_probes};
+use reqwest::Method;
 
 use crate::error::Error;
 use crate::network;
 
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+
 /// The probe endpoints. They answer until the process ends.
+#[derive(Clone)]
 pub struct Probes {
     pub address: SocketAddr,
     state: Arc<State>,
@@ -24,6 +29,9 @@ struct State {
     /// The admin client, which is set when Envoy serves clients.
     admin: OnceLock<Admin>,
     settle: OnceLock<Arc<Metrics>>,
+    /// The probes of a store service that is a process of its own.
+    store_service: Mutex<Option<Admin>>,
+    awaits_store: AtomicBool,
     lacks_jwks: AtomicBool,
     is_stopping: AtomicBool,
 }
@@ -69,6 +77,30 @@ impl Probes {
         let _ = self.state.settle.set(Arc::clone(settle));
     }
 
+    /// Makes `/readyz` fail until a store service that `follow_store_service` gets is ready.
+    pub fn await_store_service(&self) {
+        self.state.awaits_store.store(true, Ordering::Relaxed);
+    }
+
+    /// Adds the metrics of the store service whose probes are at `address`, and blocks until that
+    /// service is ready or has ended.
+    pub fn follow_store_service(&self, address: SocketAddr) {
+        let Ok(service) = Admin::from_address(address) else {
+            return;
+        };
+        if let Ok(mut followed) = self.state.store_service.lock() {
+            *followed = Some(service.clone());
+        }
+
+        while service.call(Method::GET, "/readyz").is_err() {
+            if service.is_closed() {
+                return;
+            }
+            std::thread::sleep(POLL_PAUSE);
+        }
+        self.state.awaits_store.store(false, Ordering::Relaxed);
+    }
+
     pub fn set_stopping(&self) {
         self.state.is_stopping.store(true, Ordering::Relaxed);
     }
@@ -84,6 +116,9 @@ impl HealthSource for State {
         if self.admin.get().is_none() {
             return Some("Envoy has not started yet");
         }
+        if self.awaits_store.load(Ordering::Relaxed) {
+            return Some("the store has not accepted a write yet: the log says why");
+        }
         self.lacks_jwks
             .load(Ordering::Relaxed)
             .then_some("the issuer has given no keys yet")
@@ -92,12 +127,13 @@ impl HealthSource for State {
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
         Box::pin(async {
             let admin = self.admin.get()?.clone();
+            let store_service = self.store_service.lock().ok()?.clone();
             // A scrape whose client has left is skipped, so that the queue is no longer than the
             // open connections.
             let (sender, text) = tokio::sync::oneshot::channel();
             tokio::task::spawn_blocking(move || {
                 if !sender.is_closed() {
-                    let _ = sender.send(admin.prometheus());
+                    let _ = sender.send(scrape(&admin, store_service.as_ref()));
                 }
             });
 
@@ -108,4 +144,15 @@ impl HealthSource for State {
             Some((PROMETHEUS, text))
         })
     }
+}
+
+/// Envoy's metrics, and those of the store service unless it is down.
+fn scrape(envoy: &Admin, store_service: Option<&Admin>) -> Result<String, String> {
+    let mut text = envoy.prometheus()?;
+
+    if let Some(Ok(more)) = store_service.map(|service| service.call(Method::GET, "/metrics")) {
+        // That line belongs to OpenMetrics, and Envoy writes the format of Prometheus.
+        text.push_str(more.trim_end_matches("# EOF\n"));
+    }
+    Ok(text)
 }

@@ -61,7 +61,7 @@ fn shadow_says_how_to_add_a_missing_admin_interface() {
 
     folder
         .run("shadow")
-        .expect(exit::USAGE, "add `admin: 127.0.0.1:9901` under `envoy`");
+        .expect(exit::USAGE, "add `admin: unix:admin.sock` under `envoy`");
 }
 
 /// Both checks share one Redis.

@@ -18,11 +18,14 @@ const OWN_ADMIN: &str = "admin:
 #[test]
 fn a_wrong_setting_gets_its_line_and_a_remedy() {
     #[rustfmt::skip]
-    let rows: [(&[&str], &str); 20] = [
+    let rows: [(&[&str], &str); 23] = [
         (&["admin_layer: true"], "envoy.store: missing: expected a URL with redis://"),
         (&[REDIS, "lisseners: [ingress]"], "line 4: envoy.lisseners: unknown field, did you mean listeners?"),
         (&[REDIS, "allow: [changed-scope]"], "envoy.allow: unknown field"),
         (&[REDIS, "seen_by_envoy: { modul: a.wasm }"], "envoy.seen_by_envoy.modul: unknown field, did you mean module?"),
+        (&[REDIS, "admin: unix:envoy.yaml"], "envoy.admin: Envoy deletes any file at this path"),
+        (&[REDIS, "admin: unix:@admin.sock"], "envoy.admin: every local user can reach an abstract socket"),
+        (&[REDIS, "store_token_file: token"], "envoy.store_token_file: only for a store service"),
         (&[REDIS, "admin: localhost"], "line 4: envoy.admin: expected an IP address and a port"),
         (&["store: records.db"], "Only `idempotency run` can keep an SQLite file"),
         (&["store: redis://127.0.0.1:1/2"], "can only use database 0"),

@@ -7,6 +7,8 @@
 pub mod notes;
 pub mod ownership;
 pub mod search;
+pub mod systemd;
+pub mod token;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -165,7 +167,7 @@ impl LastOutput {
         let name = self.path.display();
         let address = self.admin_address.as_ref().ok_or_else(|| {
             Failure::usage(format!(
-                "{name} has no admin interface. To get one, add `admin: 127.0.0.1:9901` under `envoy`, run \
+                "{name} has no admin interface. To get one, add `admin: unix:admin.sock` under `envoy`, run \
                  `idempotency protect`, and restart Envoy"
             ))
         })?;

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use envoy_config::address::{Address, Protocol};
+use envoy_config::admin_address::AdminAddress;
 use idempotency::config::ConfigError;
 use idempotency_manifest::{Node, Plugin};
 
@@ -28,7 +29,7 @@ pub struct EnvoySection {
     pub store: StoreSettings,
     pub listeners: Vec<String>,
     pub vouch_for: Vec<String>,
-    pub admin: Option<SocketAddr>,
+    pub admin: Option<AdminAddress>,
     pub admin_layer: bool,
     pub seen_by_envoy: SeenByEnvoy,
 }
@@ -133,7 +134,7 @@ impl EnvoySection {
             store: StoreSettings::from_reader(reader),
             listeners: reader.texts("listeners"),
             vouch_for: reader.texts("vouch_for"),
-            admin: reader.value("admin", parse_listen_address),
+            admin: reader.value("admin", parse_admin),
             admin_layer: reader.switch("admin_layer"),
             seen_by_envoy: reader.map("seen_by_envoy", Section::SeenByEnvoy, SeenByEnvoy::read),
         }
@@ -192,6 +193,22 @@ impl SeenByEnvoy {
     }
 }
 
+fn parse_admin(text: &str) -> Result<AdminAddress, &'static str> {
+    let Some(path) = text.strip_prefix(AdminAddress::SOCKET_PREFIX) else {
+        return parse_listen_address(text)
+            .map(AdminAddress::Port)
+            .map_err(|_| "expected an IP address and a port, or a socket such as unix:admin.sock");
+    };
+
+    if path.starts_with('@') {
+        return Err("every local user can reach an abstract socket, so name a file");
+    }
+    if Path::new(path).extension().is_none_or(|end| end != "sock") {
+        return Err("Envoy deletes any file at this path, so end its name with .sock");
+    }
+    Ok(AdminAddress::Socket(path.to_owned()))
+}
+
 fn parse_output(text: &str) -> Result<String, &'static str> {
     if !EnvoySection::may_be_output(text.as_ref()) {
         return Err("Envoy reads a file by its extension: end the name with .yaml or .json");
@@ -205,7 +222,7 @@ fn folder_of(file_name: &str) -> &Path {
 }
 
 #[rustfmt::skip]
-const DESCRIPTIONS: [(&str, &str); 16] = [
+const DESCRIPTIONS: [(&str, &str); 17] = [
     ("file", "Your Envoy's bootstrap, which is never changed."),
     ("output", "The copy with the filter, which Envoy loads [default: protected.yaml]."),
     ("module", "Where the Wasm module is written [default: idempotency.wasm]."),
@@ -213,13 +230,14 @@ const DESCRIPTIONS: [(&str, &str); 16] = [
     ("store_password_file", "A file with the password of the store."),
     ("store_limit", "Beyond this size of PostgreSQL's table, new keys get 503."),
     ("store_service", "The IP address and port of `serve-store` [default: 127.0.0.1:9000 with PostgreSQL]."),
+    ("store_token_file", "A file with the token that Envoy must send to the store service."),
     ("cluster", "Redis is a cluster."),
     ("sentinel", "The URLs are those of Sentinels, which know the primary by this name."),
     ("redis_user", "The name of the Redis ACL user."),
     ("redis_ca", "Trust only the CAs in this PEM file."),
     ("listeners", "The names or ports of the listeners that get the filter, if there are several for HTTP."),
     ("vouch_for", "The filters, fields, clusters and route tables that also work for a detached request."),
-    ("admin", "The IP address and port of an admin interface, if the file has none."),
+    ("admin", "An admin interface, if the file has none: unix:PATH for a private socket, or an IP address and port."),
     ("admin_layer", "Let the admin interface change runtime keys, so that a restart of your service can pause payments."),
     ("seen_by_envoy", "module, store_password_file, redis_ca and address, where they differ for Envoy, as in a container."),
 ];

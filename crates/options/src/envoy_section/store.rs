@@ -28,6 +28,7 @@ pub struct StoreSettings {
     limit: Option<String>,
     /// Where `serve-store` listens; `None` if Envoy needs no store service.
     pub service: Option<SocketAddr>,
+    pub token_file: Option<String>,
     cluster: bool,
     sentinel: Option<String>,
     pub user: Option<String>,
@@ -58,6 +59,7 @@ impl StoreSettings {
             ("store_password_file", json!(self.password_file)),
             ("store_limit", json!(self.limit)),
             ("store_service", json!(self.service)),
+            ("store_token_file", json!(self.token_file)),
             ("cluster", json!(self.cluster.then_some(true))),
             ("sentinel", json!(self.sentinel)),
             ("redis_user", json!(self.user)),
@@ -106,10 +108,12 @@ impl StoreSettings {
         self.cluster || (self.urls.len() > 1 && self.sentinel.is_none())
     }
 
-    /// Whether other machines can reach the store service.
+    /// Whether there is a file with a token, or other machines can reach the store service.
     pub fn needs_token(&self) -> bool {
-        self.service
-            .is_some_and(|address| !address.ip().to_canonical().is_loopback())
+        self.token_file.is_some()
+            || self
+                .service
+                .is_some_and(|address| !address.ip().to_canonical().is_loopback())
     }
 
     pub fn is_tls(&self) -> bool {
@@ -129,6 +133,7 @@ impl StoreSettings {
             password_file: reader.text("store_password_file"),
             limit: reader.value("store_limit", parse_limit),
             service: reader.value("store_service", parse_listen_address),
+            token_file: reader.text("store_token_file"),
             cluster: reader.switch("cluster"),
             sentinel: reader.text("sentinel"),
             user: reader.text("redis_user"),
@@ -173,6 +178,9 @@ impl StoreSettings {
             return refuse(name, &format!("not for {kind}: remove it"));
         }
 
+        if self.token_file.is_some() && self.service.is_none() {
+            return refuse("store_token_file", "only for a store service: remove it");
+        }
         if self.is_redis() {
             self.check_redis()?;
         }

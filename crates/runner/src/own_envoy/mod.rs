@@ -13,11 +13,13 @@ mod stop;
 mod store_service;
 
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
+use idempotency_admin::Admin;
 use idempotency_admin::drain::Report;
 use rustix::process::Signal;
 
@@ -28,6 +30,7 @@ pub use self::store_service::StoreServiceOptions;
 use crate::child::{Child, reap_orphans};
 use crate::error::Error;
 use crate::event::Event;
+use crate::probes::Probes;
 use crate::signals::Signals;
 use crate::watch::Watch;
 use crate::{envoy, envoy_binary, network};
@@ -48,7 +51,11 @@ pub struct OwnEnvoy {
     pub output: PathBuf,
     pub output_bytes: Vec<u8>,
     pub envoy_arguments: Vec<OsString>,
+    /// The variables that give Envoy the store service's token, as names and values.
+    pub envoy_environment: Vec<(String, String)>,
     pub store_service: Option<StoreServiceOptions>,
+    /// Where to serve the health and the metrics of Envoy and its store service. It needs `drain`.
+    pub probes: Option<SocketAddr>,
     /// `None` if Envoy has no admin interface at a known address.
     pub drain: Option<DrainOptions>,
 }
@@ -78,6 +85,7 @@ struct Supervisor<'a> {
     /// Until then, Envoy may have no handler for `SIGUSR1`, which would end it.
     is_starting: bool,
     store_service: Option<StoreService<'a>>,
+    probes: Option<Probes>,
     sender: Sender<Message>,
     messages: Receiver<Message>,
 }
@@ -91,12 +99,19 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
         network::check_admin_is_free(&drain.admin)?;
     }
 
+    let probes = options.probes.map(Probes::start).transpose()?;
+
     // From here on there is something to clean up, so a signal must not end the process.
     let signals = Signals::register()?.with_log_rotation()?;
     let mut store_service = None;
     if let Some(service) = &options.store_service {
         service.check_addresses()?;
-        let started = StoreService::start(service, &options.folder, &options.output_bytes)?;
+        let started = StoreService::start(
+            service,
+            &options.folder,
+            &options.output_bytes,
+            probes.clone(),
+        )?;
         let started = store_service.insert(started);
 
         while !started.is_listening()? {
@@ -111,6 +126,7 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     let mut command = Command::new(&binary);
     command
         .args(arguments)
+        .envs(options.envoy_environment.iter().cloned())
         .current_dir(&options.folder)
         .stdin(Stdio::null());
     envoy::remove_secrets(&mut command);
@@ -124,6 +140,7 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
         envoy,
         is_starting: options.drain.is_some(),
         store_service,
+        probes,
         sender,
         messages,
     };
@@ -154,6 +171,9 @@ impl Supervisor<'_> {
             }
         }
 
+        if let Some(probes) = &self.probes {
+            probes.set_stopping();
+        }
         (self.notify)(Notice::Stopping);
         self.drain()
     }
@@ -225,8 +245,20 @@ impl Supervisor<'_> {
         true
     }
 
+    fn mark_as_started(&mut self) {
+        self.is_starting = false;
+
+        if let Some((probes, drain)) = self.probes.as_ref().zip(self.options.drain.as_ref())
+            && let Ok(admin) = Admin::at(&drain.admin)
+        {
+            probes.set_ready(admin, false);
+        }
+    }
+
     fn pass_on(&mut self, message: &Message) {
-        self.is_starting &= !matches!(message, Message::Started);
+        if matches!(message, Message::Started) {
+            self.mark_as_started();
+        }
 
         (self.notify)(match message {
             Message::Started => Notice::Started,

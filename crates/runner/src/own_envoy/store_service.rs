@@ -7,15 +7,18 @@
 
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
+use idempotency_options::SERVICE_TOKEN;
+
 use crate::child::Child;
 use crate::error::Error;
 use crate::network;
+use crate::probes::Probes;
 
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 /// Envoy has ended by then, so it only has to finish the writes that it has begun.
@@ -27,6 +30,8 @@ pub struct StoreServiceOptions {
     pub program: PathBuf,
     pub listen: SocketAddr,
     pub admin_listen: Option<SocketAddr>,
+    /// `None` if it needs none, or inherits the variable.
+    pub token: Option<String>,
     /// Further flags of `serve-store`, with absolute paths.
     pub arguments: Vec<OsString>,
 }
@@ -36,6 +41,8 @@ pub struct StoreService<'a> {
     folder: &'a Path,
     /// The file that Envoy has loaded. The one in the folder may name another store by now.
     output: &'a [u8],
+    /// Those of `run`, which include its health and its metrics.
+    probes: Option<Probes>,
     state: State,
 }
 
@@ -67,11 +74,17 @@ impl<'a> StoreService<'a> {
         options: &'a StoreServiceOptions,
         folder: &'a Path,
         output: &'a [u8],
+        probes: Option<Probes>,
     ) -> Result<Self, Error> {
+        if let Some(probes) = &probes {
+            probes.await_store_service();
+        }
+
         let mut service = Self {
             options,
             folder,
             output,
+            probes,
             state: State::Ended {
                 restart_at: Instant::now(),
             },
@@ -152,7 +165,14 @@ impl<'a> StoreService<'a> {
             .current_dir(self.folder)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        if let Some(address) = options.admin_listen {
+        if let Some(token) = &options.token {
+            command.env(SERVICE_TOKEN, token);
+        }
+
+        let probes = self.probes.clone();
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let admin_listen = options.admin_listen.or(probes.as_ref().map(|_| any_port));
+        if let Some(address) = admin_listen {
             command.arg("--admin-listen").arg(address.to_string());
         }
 
@@ -162,15 +182,24 @@ impl<'a> StoreService<'a> {
         let (mut stdin, stdout) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
 
         // It prints one line for each address that it has bound.
-        let addresses = 1 + usize::from(options.admin_listen.is_some());
+        let addresses = 1 + usize::from(admin_listen.is_some());
         let output = self.output.to_vec();
         std::thread::Builder::new().spawn(move || {
             let _ = stdin.write_all(&output);
             drop(stdin);
 
             let lines = BufReader::new(stdout).lines().map_while(Result::ok);
-            if lines.take(addresses).count() == addresses {
-                let _ = sender.send(());
+            let lines: Vec<String> = lines.take(addresses).collect();
+            if lines.len() < addresses {
+                return;
+            }
+            let _ = sender.send(());
+
+            let last_address = lines
+                .last()
+                .and_then(|line| line.rsplit(' ').next()?.parse().ok());
+            if let Some((probes, address)) = probes.zip(last_address) {
+                probes.follow_store_service(address);
             }
         })?;
 

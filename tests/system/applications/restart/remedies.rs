@@ -111,12 +111,12 @@ fn restart_with_the_drop_in(front: &Front) -> String {
     };
     let restart = [
         &format!("export {}", value("Environment=")),
-        value("ExecStop=-"),
+        value("ExecStop=-+"),
         "systemctl stop shop",
-        value("ExecStopPost=-"),
-        value("ExecStartPre=-"),
+        value("ExecStopPost=-+"),
+        value("ExecStartPre=-+"),
         "systemctl start shop",
-        value("ExecStartPost=-"),
+        value("ExecStartPost=-+"),
     ];
 
     restart.join("\n")

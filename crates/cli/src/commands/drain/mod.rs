@@ -84,7 +84,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         None => {
             return Err(Failure::usage(
                 "<URL> is missing. Specify the address of Envoy's admin interface, such as \
-                 http://127.0.0.1:9901. There is no default, because a drain closes Envoy's port",
+                 unix:admin.sock or http://127.0.0.1:9901. There is no default, because a drain closes Envoy's port",
             ));
         }
     };

@@ -181,7 +181,7 @@ fn add_filter(
         store: store::for_envoy(section, &completed.config)?,
         store_notes: Some(&notes),
         admin: AdminSettings {
-            address: section.admin,
+            address: section.admin.as_ref(),
             has_layer: section.admin_layer,
         },
         listeners: &section.listeners,

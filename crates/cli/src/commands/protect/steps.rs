@@ -68,7 +68,9 @@ impl Steps<'_> {
     fn share_token(&self) -> Option<String> {
         let had_token = self.last_store().is_some_and(StoreSettings::needs_token);
 
-        (self.section.store.needs_token() && !had_token).then(|| {
+        let store = &self.section.store;
+
+        (store.needs_token() && store.token_file.is_none() && !had_token).then(|| {
             format!("next: give the store service and Envoy the same secret in {SERVICE_TOKEN}")
         })
     }
@@ -148,6 +150,12 @@ impl Steps<'_> {
             format!("in {}: ", section.folder.display())
         };
 
-        format!("{place}envoy -c {output} --disable-hot-restart --drain-strategy immediate")
+        let token = section.store.token_file.as_ref().map(|file| {
+            let file = shlex::try_quote(file).unwrap_or_default();
+            format!("{SERVICE_TOKEN}=$(cat {file}) ")
+        });
+        let token = token.unwrap_or_default();
+
+        format!("{place}{token}envoy -c {output} --disable-hot-restart --drain-strategy immediate")
     }
 }

@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::{self, Path, PathBuf};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use idempotency_runner::{
 use super::{Args, mount_warning};
 use crate::drain_report::{self, Progress};
 use crate::exit::{Exit, Failure};
-use crate::last_output::LastOutput;
+use crate::last_output::{LastOutput, systemd};
 use crate::output::Output;
 
 const OWN_ENVOY: &str = "Your own Envoy, with the section `envoy`";
@@ -92,18 +93,29 @@ pub fn run(
     let drain_timeout = args.own_envoy.drain_timeout;
     let drain_timeout = drain_timeout.unwrap_or_else(|| default_drain_timeout(&config));
 
+    let token = last.token_from_file()?;
+    let mut store_service = store_service(args, settings, last, token.clone())?;
+    let drain = drain(args, last, drain_timeout, output)?;
+    let probes = assign_admin_listen(args, drain.as_ref(), store_service.as_mut())?;
+
     let options = OwnEnvoy {
         folder: absolute(&Path::new(".").join(&last.folder))?,
         output: absolute(&last.path)?,
         output_bytes: last.file.file.bytes.clone(),
         envoy_arguments: args.own_envoy.envoy_arguments.clone(),
-        store_service: store_service(args, settings, last)?,
-        drain: drain(args, last, drain_timeout, output)?,
+        envoy_environment: Vec::from_iter(token_variable(&config).zip(token)),
+        store_service,
+        probes,
+        drain,
     };
 
     output.warn_of(edit_warning(settings, last));
-    output.warn_of(mount_warning(settings.name.as_ref()));
-    output.warn_of(mount_warning(&last.path));
+    for file in [Path::new(&settings.name), &last.path] {
+        // systemd mounts a new copy at each start.
+        if systemd::credential(file).is_none() {
+            output.warn_of(mount_warning(file));
+        }
+    }
 
     let printer = Printer {
         output,
@@ -144,18 +156,18 @@ fn store_service(
     args: &Args,
     settings: &File,
     last: &LastOutput,
+    token: Option<String>,
 ) -> Result<Option<StoreServiceOptions>, Failure> {
     let mut arguments = login_arguments(args)?;
     let min_replicas = args.own_envoy.min_replicas;
-    let admin_listen = args.proxy.admin_listen;
 
     let local = last.store().zip(last.local_store_service());
     let Some((store, listen)) = local.filter(|_| !names_other_store_service(settings, last)) else {
-        if arguments.is_empty() && min_replicas.is_none() && admin_listen.is_none() {
+        if arguments.is_empty() && min_replicas.is_none() {
             return Ok(None);
         }
         return Err(Failure::usage(format!(
-            "--min-replicas, --admin-listen and the store's password file are for the store service, and `run` starts \
+            "--min-replicas and the store's password file are for the store service, and `run` starts \
              none for {}: leave them out",
             last.path.display()
         )));
@@ -178,9 +190,41 @@ fn store_service(
     Ok(Some(StoreServiceOptions {
         program,
         listen,
-        admin_listen,
+        admin_listen: None,
+        token,
         arguments,
     }))
+}
+
+/// Returns the address of `--admin-listen` if `run` serves it, or gives it to the store service.
+///
+/// Prometheus scrapes an admin interface with a port itself, and would count Envoy's metrics twice.
+fn assign_admin_listen(
+    args: &Args,
+    drain: Option<&DrainOptions>,
+    store_service: Option<&mut StoreServiceOptions>,
+) -> Result<Option<SocketAddr>, Failure> {
+    let Some(address) = args.proxy.admin_listen else {
+        return Ok(None);
+    };
+
+    match (drain.map(|drain| &drain.admin), store_service) {
+        (Some(Address::Socket(_)), _) | (Some(Address::Url(_)), None) => Ok(Some(address)),
+        (Some(Address::Url(_)) | None, Some(service)) => {
+            service.admin_listen = Some(address);
+            Ok(None)
+        }
+        (None, None) => Err(Failure::usage(
+            "--admin-listen: `run` reads Envoy's health and metrics from its admin interface, and knows none. Add \
+             `admin: unix:admin.sock` under `envoy`, and run `idempotency protect`",
+        )),
+    }
+}
+
+/// The variable in which the filter looks for the store service's token, unless the user has set it.
+fn token_variable(config: &Config) -> Option<String> {
+    let name = config.redis()?.service.as_ref()?.token_env.clone();
+    name.filter(|name| std::env::var_os(name).is_none_or(|token| token.is_empty()))
 }
 
 /// Whether `seen_by_envoy.address` is set. The output shows that only if it differs from the
@@ -222,7 +266,7 @@ fn drain(
         output.warn(&format!(
             "{} has no admin interface at a fixed address, so a stop can't drain Envoy, and blocks the running payments\n  \
              -> give your Envoy's file such an address, and run `idempotency protect`. If that file has no `admin` at all, you \
-             can add `admin: 127.0.0.1:9901` under `envoy` instead",
+             can add `admin: unix:admin.sock` under `envoy` instead",
             last.path.display()
         ));
         return Ok(None);
@@ -258,6 +302,11 @@ fn default_drain_timeout(config: &Config) -> Duration {
 fn edit_warning(settings: &File, last: &LastOutput) -> Option<String> {
     if last.store().is_some() {
         return last.warning();
+    }
+
+    // A copy has the time of the unit's start.
+    if systemd::credential(&last.path).is_some() {
+        return None;
     }
 
     let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();

@@ -31,9 +31,10 @@ const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 /// Filters call the store service over HTTP/2, for example in a mesh. The store service keeps no
 /// state, and performs only the operations that the filter needs.
 ///
-/// Filters must send the token that is in IDEMPOTENCY_STORE_TOKEN. While you rotate the token, they
-/// can also send the token in IDEMPOTENCY_STORE_SECOND_TOKEN. The token is optional only on a
-/// loopback address, or with --no-token.
+/// Filters must send the token that is in IDEMPOTENCY_STORE_TOKEN, or else in the file
+/// envoy.store_token_file. While you rotate the token, they can also send the token in
+/// IDEMPOTENCY_STORE_SECOND_TOKEN. The token is optional only on a loopback address, or with
+/// --no-token.
 ///
 /// In the folder where you ran `protect`, the command needs no flags. It then serves the store of
 /// the file that `protect` last wrote.
@@ -177,10 +178,11 @@ impl Args {
         Ok(Store::Database(opened.engine))
     }
 
-    /// Reads the accepted tokens from the environment. Fails if there is none for an address that
-    /// other machines reach, unless `--no-token` is given.
+    /// Collects the accepted tokens. Fails if there is none for an address that other machines
+    /// reach, unless `--no-token` is given.
     fn tokens(&self, target: &Target) -> Result<Vec<Token>, Failure> {
-        let mut tokens = Vec::new();
+        let from_file = target.token.as_ref().filter(|_| !self.no_token);
+        let mut tokens = Vec::from_iter(from_file.and_then(|token| Token::parse(token.as_bytes())));
         for name in [TOKEN, SECOND_TOKEN] {
             let Some(text) = std::env::var_os(name).filter(|text| !text.is_empty()) else {
                 continue;

@@ -27,6 +27,8 @@ pub struct Target {
     pub key_prefix: String,
     /// The name of the output, if its filter sends no token.
     pub tokenless_output: Option<String>,
+    /// The content of `store_token_file`.
+    pub token: Option<String>,
 }
 
 impl Target {
@@ -50,6 +52,7 @@ impl Target {
             listen,
             key_prefix: flags.key_prefix.unwrap_or(DEFAULT_KEY_PREFIX).to_owned(),
             tokenless_output: None,
+            token: None,
         })
     }
 
@@ -89,6 +92,7 @@ impl Target {
             listen: flags.listen.unwrap_or(listen),
             key_prefix: flags.key_prefix.unwrap_or(&redis.key_prefix).to_owned(),
             tokenless_output: service.token_env.is_none().then(|| name.to_string()),
+            token: last.token_from_file()?,
         })
     }
 }
