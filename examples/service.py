@@ -5,6 +5,7 @@
     POST /any/path?status=500   makes the payment, and answers with this status
     POST /any/path?busy=1       answers 503 without a payment, once for each Idempotency-Key
     POST /any/path?conflict=1   answers 409 with Retry-After instead, like a write conflict
+    POST /any/path?resume=1     gives a second attempt the payment of the first, as `on_abandoned: takeover` needs
     GET /count                  tells how many payments were made
 """
 
@@ -17,6 +18,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 lock = threading.Lock()
 turned_away: set[str] = set()
+resumable: dict[str, str] = {}
 
 
 class Service(BaseHTTPRequestHandler):
@@ -35,9 +37,14 @@ class Service(BaseHTTPRequestHandler):
             turned_away.add(key)
             self.answer(409, {"error": "write conflict"}, retry_after=1)
             return
+        if "resume" in query and self.headers.get("x-idempotency-attempt", "1") != "1" and key in resumable:
+            self.answer(201, {"id": resumable[key]})
+            return
         with lock:
             Service.runs += 1
             payment = f"pay-{Service.runs}"
+            if "resume" in query:
+                resumable[key] = payment
         time.sleep(float(query.get("delay", 0)))
         status = int(query.get("status", 201))
         self.answer(status, {"id": payment} if status < 400 else {"error": f"failed after {payment}"})

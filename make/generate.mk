@@ -3,7 +3,7 @@
 ##@ Regenerate
 
 .PHONY: configurations
-configurations: ## the files of envoy/ and deploy/, from crates/envoy-config
+configurations: ## the files of envoy/, deploy/ and scripts/story/, from crates/envoy-config
 	UPDATE_CONFIGURATIONS=1 $(CARGO_TEST) --test deploy configurations::
 
 .PHONY: reference

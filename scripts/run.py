@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""`make run`: starts Envoy with envoy/minimal.yaml in front of the sample service, and shows what the filter does.
+"""`make run`: starts Envoy with the settings of `idempotency init` in front of the sample service, and shows what the filter does.
 
 Each case is checked against the service's count of payments; the exit status is 1 if one differs.
 ENVOY_PATH names Envoy, PORT its port, and ONCE=1 ends the run after the cases.
@@ -12,19 +12,21 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-CONFIGURATION = "envoy/minimal.yaml"
-# The ports in that file.
+CONFIGURATION = "scripts/story/embedded.yaml"
+CRASH_CONFIGURATION = "scripts/story/crash.yaml"
+# The ports that this script prefers.
 ENVOY_PORT = 10000
 SERVICE_PORT = 3000
 START_SECONDS = 60
@@ -58,12 +60,15 @@ class Story:
         self.payments = 0
         self.has_held = True
 
-    def pay(self, key: str, query: str = "", amount: int = 1200, caller: str = "alice") -> Answer:
+    def pay(self, key: str, query: str = "", amount: int = 1200, caller: str = "alice", port: int = 0) -> Answer:
         headers = {"Idempotency-Key": key, "x-account-id": caller}
-        return send(self.envoy_port, "POST", f"/payments{query}", json.dumps({"amount": amount}), headers)
+        return send(port or self.envoy_port, "POST", f"/payments{query}", json.dumps({"amount": amount}), headers)
+
+    def new_payments(self) -> int:
+        return int(json.loads(send(self.service_port, "GET", "/count").body)["runs"]) - self.payments
 
     def case(self, title: str, answers: Sequence[Answer], expected: Sequence[str], payments: int) -> None:
-        made = json.loads(send(self.service_port, "GET", "/count").body)["runs"] - self.payments
+        made = self.new_payments()
         self.payments += made
         # A replay has the body of a response that was not replayed.
         originals = {answer.body for answer in answers if not answer.is_replay}
@@ -84,6 +89,28 @@ class Story:
         self.case("A handler that charged and then failed doesn't run again", failing, ["500", "424"], 1)
         busy = [self.pay("order-6", "?busy=1") for _ in range(3)]
         self.case("A 503 is not stored: the retry runs", busy, ["503", "201", "201 replayed"], 1)
+
+    def crash(self) -> None:
+        """Kills a second Envoy during a payment. Only a record outside Envoy outlasts that."""
+        title = "Envoy crashes during a payment: with `on_abandoned: takeover`, the key heals, and the service resumes the payment"
+        if not shutil.which("redis-server"):
+            print(f"\n{title}\n  not shown: install redis-server to see this case")
+            return
+
+        with bind(0) as for_envoy, bind(0) as for_redis:
+            port, redis_port = for_envoy.getsockname()[1], for_redis.getsockname()[1]
+        redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(redis_port), "--save", ""]
+        envoy = envoy_command(CRASH_CONFIGURATION, port, self.service_port, redis_port)
+        query = f"?resume=1&delay={START_SECONDS}"
+
+        with serving("Redis", redis, lambda: listens(redis_port)), ThreadPoolExecutor(1) as pool:
+            with serving("Envoy", envoy, lambda: answers(port)) as doomed:
+                first = pool.submit(self.pay, "order-7", query, port=port)
+                while not self.new_payments() and not first.done():
+                    time.sleep(0.05)
+                doomed.kill()
+            with serving("Envoy", envoy, lambda: answers(port)):
+                self.case(title, [self.pay("order-7", query, port=port) for _ in range(2)], ["201", "201 replayed"], 1)
 
     def invite(self) -> None:
         url, rest = f"http://127.0.0.1:{self.envoy_port}/payments", "-H 'x-account-id: me' -d '{\"amount\":500}'"
@@ -120,12 +147,12 @@ def choose_ports() -> tuple[int, int]:
 
 
 @contextlib.contextmanager
-def serving(name: str, port: int, command: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
-    """Runs a server, which answers on this port when the block begins."""
+def serving(name: str, command: Sequence[str], is_ready: Callable[[], bool]) -> Iterator[subprocess.Popen[bytes]]:
+    """Runs a server, which is ready when the block begins."""
     with tempfile.TemporaryFile("w+") as log, subprocess.Popen(command, cwd=ROOT, stdout=log, stderr=log) as process:
         try:
             deadline = time.monotonic() + START_SECONDS
-            while not answers(port):
+            while not is_ready():
                 if process.poll() is not None or time.monotonic() > deadline:
                     log.seek(0)
                     sys.exit(f"{name} didn't start:\n{log.read()}")
@@ -142,9 +169,16 @@ def answers(port: int) -> bool:
         return False
 
 
-def with_ports(configuration: str, envoy_port: int, service_port: int) -> str:
-    ports = {str(ENVOY_PORT): envoy_port, str(SERVICE_PORT): service_port}
-    return re.sub(r"(?<=port_value: )\d+", lambda usual: str(ports[usual[0]]), configuration)
+def listens(port: int) -> bool:
+    with socket.socket() as connection:
+        return connection.connect_ex(("127.0.0.1", port)) == 0
+
+
+def envoy_command(file: str, envoy_port: int, service_port: int, redis_port: int = 0) -> list[str]:
+    """Starts Envoy with these ports in place of the file's. The admin interface gets any free one."""
+    ports = {"10000": envoy_port, "8080": service_port, "6379": redis_port, "9901": 0}
+    configuration = re.sub(r"(?<=port_value: )\d+", lambda usual: str(ports[usual[0]]), (ROOT / file).read_text(encoding="utf-8"))
+    return [os.environ["ENVOY_PATH"], "--config-yaml", configuration, "--disable-hot-restart", "--concurrency", "2", "-l", "warning"]
 
 
 def main() -> None:
@@ -153,15 +187,14 @@ def main() -> None:
             # Until both servers listen, another run would take their ports for free.
             fcntl.flock(file, fcntl.LOCK_EX)
             envoy_port, service_port = choose_ports()
-            configuration = with_ports(file.read(), envoy_port, service_port)
             service_command = [sys.executable, "examples/service.py", str(service_port)]
-            envoy_command = [os.environ["ENVOY_PATH"], "--config-yaml", configuration, "--disable-hot-restart", "--concurrency", "2", "-l", "warning"]
-            servers.enter_context(serving("The sample service", service_port, service_command))
-            envoy = servers.enter_context(serving("Envoy", envoy_port, envoy_command))
+            servers.enter_context(serving("The sample service", service_command, lambda: answers(service_port)))
+            envoy = servers.enter_context(serving("Envoy", envoy_command(CONFIGURATION, envoy_port, service_port), lambda: answers(envoy_port)))
         print(f"\nEnvoy    http://127.0.0.1:{envoy_port}  with {CONFIGURATION}")
         print(f"service  http://127.0.0.1:{service_port}  examples/service.py, which has no protection of its own")
         story = Story(envoy_port, service_port)
         story.tell()
+        story.crash()
         if not story.has_held:
             sys.exit("\nA case went wrong.")
         if os.environ.get("ONCE", "") in ("", "0"):

@@ -47,6 +47,9 @@ data:
     rules:
     - name: api
       match: { methods: [POST, PATCH], path: { prefix: /api/ } }
+    - name: api.put-delete
+      match: { methods: [PUT, DELETE], path: { prefix: /api/ } }
+      missing_key: pass
 ---
 apiVersion: apps/v1
 kind: Deployment

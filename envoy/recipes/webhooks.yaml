@@ -33,7 +33,7 @@ static_resources:
       socket_address: { address: 127.0.0.1, port_value: 10000 }
     # The filter buffers the whole request body. Keep this above every max_request_body_bytes; otherwise Envoy
     # answers 413 first.
-    per_connection_buffer_limit_bytes: 2097152
+    per_connection_buffer_limit_bytes: 33554432
     filter_chains:
     - filters:
       - name: envoy.filters.network.http_connection_manager
@@ -138,8 +138,12 @@ static_resources:
                             "match": { "methods": [ "POST" ], "path": { "prefix": "/webhooks/standard" } },
                             "scope": [ { "constant": "standard" }, { "property": [ "request", "host" ] }, { "property": [ "request", "path" ] } ],
                             "max_scope_length": 4096,
-                            "key": { "format": "any", "syntax": "lenient", "from": [ { "header": "webhook-id" }, { "header": "svix-id" } ] },
-                            "max_request_body_bytes": "unlimited",
+                            "key": {
+                              "format": "any",
+                              "syntax": "lenient",
+                              "from": [ { "header": "webhook-id" }, { "header": "svix-id" }, { "body": "/idempotency-webhook-id" } ]
+                            },
+                            "max_request_body_bytes": "16MiB",
                             "body_deadline": "30s",
                             "fingerprint": { "body": false },
                             "replay_statuses": [ "2xx" ],
@@ -147,7 +151,8 @@ static_resources:
                             "on_unknown": "release",
                             "record_ttl": "4d",
                             "statuses": { "in_flight": 503, "response_not_kept": 200 },
-                            "execution": "inline",
+                            "execution": "detached",
+                            "execute_timeout": "30s",
                             "on_abandoned": "takeover"
                           },
                           {
@@ -236,9 +241,13 @@ static_resources:
                             "key": {
                               "format": "any",
                               "syntax": "lenient",
-                              "from": [ { "header": "x-shopify-webhook-id" }, { "header": "shopify-webhook-id" } ]
+                              "from": [
+                                { "header": "x-shopify-webhook-id" },
+                                { "header": "shopify-webhook-id" },
+                                { "body": "/idempotency-webhook-id" }
+                              ]
                             },
-                            "max_request_body_bytes": "unlimited",
+                            "max_request_body_bytes": "16MiB",
                             "body_deadline": "30s",
                             "fingerprint": { "body": false },
                             "replay_statuses": [ "2xx" ],
@@ -246,7 +255,8 @@ static_resources:
                             "on_unknown": "release",
                             "record_ttl": "4d",
                             "statuses": { "in_flight": 503, "response_not_kept": 200 },
-                            "execution": "inline",
+                            "execution": "detached",
+                            "execute_timeout": "30s",
                             "on_abandoned": "takeover"
                           },
                           {
@@ -335,6 +345,7 @@ static_resources:
                   # validate --allow on_failure@rule/standard-webhooks
                   # validate --allow on_unknown@rule/standard-webhooks
                   # validate --allow body@rule/standard-webhooks
+                  # validate --allow max_request_body_bytes@rule/standard-webhooks
                   # validate --allow on_failure@rule/adyen
                   # validate --allow on_unknown@rule/adyen
                   # validate --allow body@rule/adyen
@@ -349,6 +360,7 @@ static_resources:
                   # validate --allow on_failure@rule/shopify
                   # validate --allow on_unknown@rule/shopify
                   # validate --allow body@rule/shopify
+                  # validate --allow max_request_body_bytes@rule/shopify
                   # validate --allow on_failure@rule/slack
                   # validate --allow on_unknown@rule/slack
                   # validate --allow body@rule/slack

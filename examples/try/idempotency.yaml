@@ -41,8 +41,8 @@ defaults:
   # What happens to a retry if Envoy crashed during the first attempt. With `retain`, the retry gets 424.
   # With `takeover`, the retry runs, although your service may already have processed the first attempt.
   on_abandoned: retain
-  # A retry must be the same request as the first attempt, or it gets 422. This setting lets it arrive on another port.
-  # It also lets the retry encode the same JSON, form or upload differently.
+  # A retry must be the same request as the first attempt, or it gets 422. It may arrive on another port.
+  # A retry may encode the same JSON, form or upload differently.
   fingerprint: { authority: host, body: { as: value } }
   # Details that a record keeps until its request has completed, so that you can tell which request has failed.
   labels: [method, path, key]
@@ -51,7 +51,11 @@ defaults:
   # readable in the store.
   # labels: [method, path, key, caller]
 
-# The filter uses the first rule that matches a request. A protected request needs an Idempotency-Key header.
+# The filter uses the first rule that matches a request. A protected POST or PATCH needs an Idempotency-Key header.
 rules:
 - name: "payments"
   match: { methods: [POST, PATCH], path: { prefix: "/payments" } }
+# A PUT or DELETE is protected if it has a key, and is forwarded as it is otherwise.
+- name: "payments.put-delete"
+  match: { methods: [PUT, DELETE], path: { prefix: "/payments" } }
+  missing_key: pass

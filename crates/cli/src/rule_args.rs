@@ -29,7 +29,7 @@ pub struct RuleArgs {
     /// all paths].
     #[arg(long, value_name = "PREFIX", value_parser = parse_prefix, display_order = 2)]
     pub path: Vec<String>,
-    /// Forward a request that has no key without protection, instead of refusing it with 400.
+    /// Forward a POST or PATCH that has no key without protection, instead of refusing it with 400.
     #[arg(long, display_order = 3)]
     pub optional_key: bool,
     #[command(flatten)]
@@ -37,16 +37,15 @@ pub struct RuleArgs {
     /// The details that a record keeps until its request has completed, so that you can tell which
     /// request has failed.
     ///
-    /// Choose among method, path, key, caller and error, and separate them with commas. By default,
-    /// there are no labels. But `init --upstream` and `init --envoy` write method,path,key by
-    /// default, and add caller if the scope is jwt:CLAIM.
+    /// Choose among method, path, key, caller and error, and separate them with commas. The default
+    /// is method,path,key, and also caller if the scope is jwt:CLAIM. The embedded store keeps no
+    /// labels.
     #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label, help_heading = REQUESTS)]
     pub labels: Vec<LabelWord>,
     /// The size limit for the body of a request. It can be at most 16MiB [default: 1MiB].
     #[arg(long, value_name = "SIZE", value_parser = parse_max_body, help_heading = REQUESTS)]
     pub max_body: Option<String>,
-    /// What happens to a retry if Envoy crashed during the first attempt [default: takeover, but
-    /// `init --upstream` and `init --envoy` write retain].
+    /// What happens to a retry if Envoy crashed during the first attempt [default: retain].
     #[arg(long, value_enum, value_name = "WHAT", help_heading = REQUESTS)]
     pub on_abandoned: Option<OnAbandoned>,
     /// Pass each response on to the client as it arrives. Use this if your service streams.
@@ -56,8 +55,8 @@ pub struct RuleArgs {
     pub inline: bool,
     /// Also protect unary gRPC calls. A call sends its key in the metadata, as idempotency-key.
     ///
-    /// Calls in which the client sends a stream are refused. With this option, the filter compares
-    /// a retry's gRPC message or JSON body with the first attempt's by value, not byte by byte. See
+    /// Calls in which the client sends a stream are refused. The filter compares a retry's gRPC
+    /// message or JSON body with the first attempt's by value, not byte by byte. See
     /// docs/reference/run.md#grpc.
     #[arg(long, help_heading = REQUESTS)]
     pub grpc: bool,
@@ -78,8 +77,8 @@ impl RuleArgs {
         self.starter(scope, preamble, record_ttl).to_string()
     }
 
-    /// Renders the configuration of `run` without a file. Its requests don't wait for the service,
-    /// because that would change the answers of an existing command line.
+    /// Renders the configuration of `run` without a file. It differs from `init`'s only in comparing
+    /// bodies byte by byte, because stored records have such fingerprints.
     pub fn render_for_flags(
         &self,
         scope: &Caller,
@@ -87,7 +86,7 @@ impl RuleArgs {
         record_ttl: Duration,
     ) -> String {
         let mut starter = self.starter(scope, preamble, record_ttl);
-        starter.waits_for_service = false;
+        starter.compares_values = self.grpc;
         starter.to_string()
     }
 
@@ -97,33 +96,20 @@ impl RuleArgs {
         preamble: Preamble,
         record_ttl: Duration,
     ) -> Starter<'a> {
-        // A file with `run` or `envoy` has other defaults than flags alone:
-        // docs/reference/execution.md#defaults-of-each-set-up.
-        let has_section = preamble.has_section();
-        let default_on_abandoned = if has_section {
-            OnAbandoned::Retain
-        } else {
-            OnAbandoned::Takeover
-        };
-        let timeouts = if has_section && !self.inline {
-            self.timeouts().with_late_answers()
-        } else {
-            self.timeouts()
-        };
+        let defaults = Starter::new(preamble, scope, &self.path);
 
         Starter {
-            labels: self.labels_for(scope, &preamble),
-            head: preamble,
-            scope,
             record_ttl,
-            timeouts,
-            on_abandoned: self.on_abandoned.unwrap_or(default_on_abandoned).setting(),
+            timeouts: self.timeouts(),
+            labels: self.labels_or(defaults.labels),
+            on_abandoned: self
+                .on_abandoned
+                .map_or(defaults.on_abandoned, OnAbandoned::setting),
             is_inline: self.inline,
-            waits_for_service: true,
             has_grpc: self.grpc,
             is_key_optional: self.optional_key,
             max_body: self.max_body.as_deref(),
-            paths: &self.path,
+            ..defaults
         }
     }
 
@@ -131,34 +117,12 @@ impl RuleArgs {
         self.handling.timeouts()
     }
 
-    /// The labels of a file without recipes. `settle` needs the caller. A claim is no secret, but a
-    /// header may be an API key.
-    fn labels_for(&self, scope: &Caller, preamble: &Preamble) -> LabelList {
-        let mut defaults = vec![LabelWord::Method, LabelWord::Path, LabelWord::Key];
-        if matches!(scope, Caller::Jwt(_) | Caller::Claims { .. }) {
-            defaults.push(LabelWord::Caller);
-        }
-
-        LabelList {
-            suggests_caller: self.labels.is_empty() && matches!(scope, Caller::Header(_)),
-            ..self.labels_or(preamble, &defaults)
-        }
-    }
-
-    /// The labels of `--labels`, each once. Without that option, a file whose section names a store
-    /// gets the `defaults`. Any other gets none, because the embedded store keeps no labels.
-    pub fn labels_or(&self, preamble: &Preamble, defaults: &[LabelWord]) -> LabelList {
-        let keeps_labels = preamble.has_section() && preamble.memory.is_none();
-        let mut words = if self.labels.is_empty() && keeps_labels {
-            defaults.to_vec()
+    /// The labels of `--labels`, or else `defaults`.
+    pub fn labels_or(&self, defaults: LabelList) -> LabelList {
+        if self.labels.is_empty() {
+            defaults
         } else {
-            self.labels.clone()
-        };
-        words.sort();
-        words.dedup();
-        LabelList {
-            words,
-            suggests_caller: false,
+            LabelList::new(&self.labels)
         }
     }
 

@@ -24,6 +24,6 @@
   on_unknown: release
   record_ttl: 4d
   statuses: { in_flight: 503, response_not_kept: 200 }
-  # A body of any size can only pass inline. After a crash of Envoy, the handler runs again.
+  # An event can be larger than 16 MiB, and such a body can only pass inline. After a crash of Envoy, the handler runs again.
   execution: inline
   on_abandoned: takeover

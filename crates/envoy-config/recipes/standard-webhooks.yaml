@@ -3,12 +3,14 @@
 # validate --allow on_failure@rule/standard-webhooks
 # validate --allow on_unknown@rule/standard-webhooks
 # validate --allow body@rule/standard-webhooks
+# validate --allow max_request_body_bytes@rule/standard-webhooks
 - name: standard-webhooks
   match: { methods: [POST], path: { prefix: /webhooks/standard } }
   scope: [{ constant: standard }, { property: [request, host] }, { property: [request, path] }]
   max_scope_length: 4096
-  key: { format: any, syntax: lenient, from: [{ header: webhook-id }, { header: svix-id }] }
-  max_request_body_bytes: unlimited
+  # No event has the last source. With a source in the body, a detached rule may ignore the body, which a redelivery can change.
+  key: { format: any, syntax: lenient, from: [{ header: webhook-id }, { header: svix-id }, { body: /idempotency-webhook-id }] }
+  max_request_body_bytes: 16MiB
   body_deadline: 30s
   fingerprint: { body: false }
   replay_statuses: [2xx]
@@ -16,6 +18,7 @@
   on_unknown: release
   record_ttl: 4d
   statuses: { in_flight: 503, response_not_kept: 200 }
-  # A body of any size can only pass inline. After a crash of Envoy, the handler runs again.
-  execution: inline
+  # The handler runs to its end even if the sender gives up. After a crash of Envoy, it runs again.
+  execution: detached
+  execute_timeout: 30s
   on_abandoned: takeover

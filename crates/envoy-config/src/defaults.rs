@@ -11,8 +11,8 @@ pub const RECORD_TTL: Duration = Duration::from_hours(24);
 pub const FAILED_TTL: Duration = Duration::from_hours(24);
 /// How long the service may take, unless `--timeout` says otherwise.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// The least time that the file of `init --upstream` gives an execution, unless `--execute-timeout`
-/// says otherwise.
+/// The least time that generated settings give an execution, unless `--execute-timeout` says
+/// otherwise.
 pub const LATE_EXECUTION: Duration = Duration::from_mins(2);
 /// Room for a response of 1 KiB on average, with what the table adds to it.
 const BYTES_PER_RECORD: u64 = MIN_BYTES_PER_RECORD + 1200;

@@ -53,6 +53,11 @@ pub fn rules_as_json(recipes: &[Recipe]) -> Result<String, ScanError> {
     Ok(as_json(&Yaml::Sequence(rules)))
 }
 
+/// A plugin configuration in YAML as JSON, with its settings in the written order.
+pub(crate) fn settings_as_json(yaml: &str) -> Result<String, ScanError> {
+    Ok(Yaml::load_from_str(yaml)?.iter().map(as_json).collect())
+}
+
 /// The comments that allow the warnings about these recipes.
 pub(crate) fn allowances(recipes: &[Recipe]) -> String {
     let comments: Vec<&str> = recipes

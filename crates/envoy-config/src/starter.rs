@@ -1,4 +1,5 @@
-//! The short plugin configuration that `init` writes, and with which `run` starts without a file.
+//! The short plugin configuration that `init` writes, with which `run` starts without a file, and
+//! which `make run` shows.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -9,7 +10,7 @@ use idempotency::config::{LabelWord, shown};
 use serde_json::Value;
 
 use crate::blocks::Scalar;
-use crate::defaults::{FAILED_TTL, Size};
+use crate::defaults::{FAILED_TTL, RECORD_TTL, Size};
 use crate::quotas::Quotas;
 use crate::timeouts::Timeouts;
 
@@ -18,8 +19,8 @@ const MIN_WAIT: Duration = Duration::from_secs(1);
 const MAX_WAIT: Duration = Duration::from_mins(5);
 /// A failure on Friday must still be there after a long weekend.
 const TIME_TO_RESOLVE: Duration = Duration::from_hours(7 * 24);
-/// This length leaves room for a number within the 64 characters of a rule's name.
-const MAX_NAME_BYTES: usize = 56;
+/// This length leaves room for a number and `.put-delete` within the 64 characters of a rule's name.
+const MAX_NAME_BYTES: usize = 48;
 
 /// A first plugin configuration for a user. Its `Display` is the YAML.
 #[derive(Template)]
@@ -28,11 +29,14 @@ pub struct Starter<'a> {
     pub head: Preamble,
     pub scope: &'a Caller,
     pub record_ttl: Duration,
+    /// The limits that the user has given.
     pub timeouts: Timeouts,
     pub labels: LabelList,
     pub on_abandoned: &'static str,
     pub is_inline: bool,
     pub waits_for_service: bool,
+    /// Whether the fingerprint compares bodies by value, and not byte by byte.
+    pub compares_values: bool,
     pub has_grpc: bool,
     pub is_key_optional: bool,
     /// As the user wrote it.
@@ -61,18 +65,22 @@ pub struct LabelList {
     pub suggests_caller: bool,
 }
 
-/// The top of the file, above the rules: the sections `run` or `envoy`, and `store`.
+/// The top of the file, above the rules: the sections `run` or `envoy`, and `store`. It also has
+/// what the rules must know of their set-up.
 #[derive(Default, Template)]
 #[template(path = "starter/head.yaml", escape = "none")]
 pub struct Preamble {
     /// The section `run`; empty for none.
     pub run: Vec<RunSetting>,
-    /// The section `envoy`; empty for none. With it, the rules begin in shadow mode.
+    /// The section `envoy`; empty for none.
     pub envoy: Vec<RunSetting>,
-    /// `None` if a section names another store.
+    /// `None` if the records are in another store.
     pub memory: Option<Memory>,
     /// The quotas in Redis.
     pub quotas: Option<Quotas>,
+    pub is_shadow: bool,
+    /// Such listeners may lead to different services, so the port counts in the fingerprint.
+    pub has_several_listeners: bool,
 }
 
 /// The embedded store.
@@ -117,6 +125,31 @@ pub const fn label_name(word: LabelWord) -> &'static str {
 }
 
 impl LabelList {
+    /// These labels, each once.
+    pub fn new(words: &[LabelWord]) -> Self {
+        let mut words = words.to_vec();
+        words.sort();
+        words.dedup();
+        Self {
+            words,
+            suggests_caller: false,
+        }
+    }
+
+    /// The labels of a rule for payments. `settle` needs the caller. A claim is no secret, but a
+    /// header may be an API key.
+    fn for_payments(head: &Preamble, scope: &Caller) -> Self {
+        let mut words = vec![LabelWord::Method, LabelWord::Path, LabelWord::Key];
+        if matches!(scope, Caller::Jwt(_) | Caller::Claims { .. }) {
+            words.push(LabelWord::Caller);
+        }
+
+        Self {
+            suggests_caller: matches!(scope, Caller::Header(_)),
+            ..head.labels(&words)
+        }
+    }
+
     fn names(&self) -> Vec<&'static str> {
         self.words.iter().copied().map(label_name).collect()
     }
@@ -126,6 +159,20 @@ impl Preamble {
     /// Whether the file has `run` or `envoy`, whose command completes the settings.
     pub const fn has_section(&self) -> bool {
         !self.run.is_empty() || !self.envoy.is_empty()
+    }
+
+    /// These labels, or none for the embedded store, which doesn't keep them.
+    pub fn labels(&self, words: &[LabelWord]) -> LabelList {
+        LabelList::new(if self.memory.is_none() { words } else { &[] })
+    }
+
+    /// The value of `fingerprint.authority`.
+    const fn authority(&self) -> &'static str {
+        if self.has_several_listeners {
+            "true"
+        } else {
+            "host"
+        }
     }
 }
 
@@ -190,30 +237,52 @@ impl Display for Caller {
     }
 }
 
-impl Starter<'_> {
-    /// Whether the fingerprint compares bodies by value, not byte by byte. It does with gRPC, and
-    /// in a file with `run`, which has no earlier records whose fingerprints must stay the same.
-    fn compares_values(&self) -> bool {
-        self.has_grpc || !self.head.run.is_empty()
+impl<'a> Starter<'a> {
+    /// The settings that a user gets who gives no other option.
+    pub fn new(head: Preamble, scope: &'a Caller, paths: &'a [String]) -> Self {
+        Self {
+            labels: LabelList::for_payments(&head, scope),
+            head,
+            scope,
+            record_ttl: RECORD_TTL,
+            timeouts: Timeouts::default(),
+            on_abandoned: "retain",
+            is_inline: false,
+            waits_for_service: true,
+            compares_values: true,
+            has_grpc: false,
+            is_key_optional: false,
+            max_body: None,
+            paths,
+        }
     }
 
-    /// The file's `failed_ttl`, if the default is too short. Below `record_ttl`, that would cause a
-    /// warning.
-    fn failed_ttl(&self) -> Option<Duration> {
-        // A section names a store in which an operator can find and resolve a failure.
-        if self.head.has_section() {
-            return Some(self.record_ttl.max(TIME_TO_RESOLVE));
-        }
+    /// An operator can resolve a failure only outside the embedded store, which a week of failures
+    /// would also fill.
+    fn failed_ttl(&self) -> Duration {
+        let least = if self.head.memory.is_none() {
+            TIME_TO_RESOLVE
+        } else {
+            FAILED_TTL
+        };
+        self.record_ttl.max(least)
+    }
 
-        (self.record_ttl > FAILED_TTL).then_some(self.record_ttl)
+    /// The given limits, and the default for each that is missing.
+    fn limits(&self) -> Timeouts {
+        if self.is_inline {
+            self.timeouts
+        } else {
+            self.timeouts.with_late_answers()
+        }
     }
 
     fn execute_timeout(&self) -> Duration {
-        self.timeouts.execute_timeout()
+        self.limits().execute_timeout()
     }
 
     fn respond_timeout(&self) -> Option<Duration> {
-        self.timeouts.respond_timeout(self.execute_timeout())
+        self.limits().respond_timeout(self.execute_timeout())
     }
 
     /// Returns how long a duplicate waits: as long as the first attempt's client, within the
@@ -226,9 +295,9 @@ impl Starter<'_> {
 
     /// Returns the name and the path prefix of each rule. A name that is taken gets the rule's
     /// number.
-    fn rules(&self) -> Vec<(Scalar, Option<Scalar>)> {
+    fn rules(&self) -> Vec<(String, Option<Scalar>)> {
         if self.paths.is_empty() {
-            return vec![(Scalar::plain("default"), None)];
+            return vec![("default".to_owned(), None)];
         }
 
         // The template has a rule of this name.
@@ -239,7 +308,7 @@ impl Starter<'_> {
             if !taken.insert(name.clone()) {
                 name = format!("{name}.{number}");
             }
-            rules.push((Scalar::json(&name), Some(Scalar::json(path))));
+            rules.push((name, Some(Scalar::json(path))));
         }
 
         rules

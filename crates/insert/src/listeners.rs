@@ -10,7 +10,7 @@ use crate::diagnostic::{Diagnostic, Error};
 /// `init` can't write one for such a bootstrap.
 pub const DYNAMIC_LISTENER_ADVICE: &str = "move the listener to static_resources.listeners of the bootstrap. \
     Alternatively, add the filter to the listener by hand. This command prints the parts to add: `idempotency init \
-    --scope header:NAME --path /PREFIX --on-abandoned retain - | idempotency envoy-snippet - --redis HOST:PORT`. Then \
+    --scope header:NAME --path /PREFIX - | idempotency envoy-snippet - --redis HOST:PORT`. Then \
     run `idempotency validate`, which finds the routes whose retries would repeat a payment. If you already have \
     settings, give `envoy-snippet` that file and its store instead of the output of `init`, or retries of earlier \
     requests can run again. If that file has the section `envoy` with Redis, first add `cluster: redis-link` under \

@@ -11,6 +11,7 @@ use idempotency::config::{Config, Mode, SAFE_METHODS, shown};
 use idempotency_manifest::Span;
 use idempotency_manifest::edit::Part;
 use idempotency_model::envoy::{RETRY_FIELDS, RouteLevel, SAFE_RETRIES};
+use idempotency_model::paths::keyed::KeyedMethods;
 use idempotency_model::paths::route_table::RoutePosition;
 use serde_json::json;
 
@@ -45,6 +46,8 @@ pub struct Routes {
     shadow_plans: Vec<Plan>,
     /// The methods of the enforced rules.
     methods: Vec<String>,
+    /// Those among them that are claimed only with a key, and the header of that key.
+    keyed: Option<(Vec<&'static str>, String)>,
     buffer_limit: u64,
 }
 
@@ -59,6 +62,8 @@ impl Routes {
             plans: planner.plans(Mode::Enforce),
             shadow_plans: planner.plans(Mode::Shadow),
             methods: methods.into_iter().cloned().collect(),
+            keyed: KeyedMethods::from_config(config)
+                .map(|keyed| (keyed.methods, keyed.header.to_owned())),
             buffer_limit: buffer_limit(config),
         }
     }
@@ -187,8 +192,13 @@ impl Routes {
         }
 
         if !plan.faults.is_empty() {
-            let copy = self.without_faults(plan, host)?;
-            host.insert("routes", plan.position.route, copy);
+            let mut copies = Vec::new();
+            for conditions in self.conditions_of_split(plan.takes) {
+                copies.push(self.without_faults(plan, host, &conditions)?);
+            }
+            for copy in copies {
+                host.insert("routes", plan.position.route, copy);
+            }
         }
 
         if let Resets::Narrowed {
@@ -216,10 +226,14 @@ impl Routes {
         Ok(())
     }
 
-    /// Builds a copy of the route that matches only the requests in `plan.takes`, and has no
-    /// faults.
-    fn without_faults(&self, plan: &Plan, host: &mut Part) -> Result<Part, Error> {
-        let mut copy = with_conditions(plan, route_of(plan, host)?, &self.conditions(plan.takes))?;
+    /// Builds a copy of the route that also has these conditions, and has no faults.
+    fn without_faults(
+        &self,
+        plan: &Plan,
+        host: &mut Part,
+        conditions: &[String],
+    ) -> Result<Part, Error> {
+        let mut copy = with_conditions(plan, route_of(plan, host)?, conditions)?;
         self.override_faults(plan, &plan.faults, &mut copy)?;
 
         let comment = format!(
@@ -255,11 +269,32 @@ impl Routes {
         Ok(())
     }
 
+    /// The conditions of each copy without faults. Methods whose key is optional get a copy of their
+    /// own, so that their requests without a key keep the route.
+    fn conditions_of_split(&self, takes: Takes) -> Vec<Vec<String>> {
+        let (Takes::Methods, Some((keyed, header))) = (takes, &self.keyed) else {
+            return vec![self.conditions(takes)];
+        };
+        let (with_key, others): (Vec<String>, Vec<String>) = self
+            .methods
+            .iter()
+            .cloned()
+            .partition(|method| keyed.iter().any(|listed| listed == method));
+
+        let mut copies = Vec::new();
+        if !with_key.is_empty() {
+            let has_key = format!("{{ name: {}, present_match: true }}", json!(header));
+            copies.push(vec![method_matcher(&with_key), has_key]);
+        }
+        if !others.is_empty() {
+            copies.push(vec![method_matcher(&others)]);
+        }
+        copies
+    }
+
     /// The header matchers by which a copy takes covered requests.
     fn conditions(&self, takes: Takes) -> Vec<String> {
-        let escaped: Vec<String> = self.methods.iter().map(|method| escape(method)).collect();
-        // The filter covers `post` too.
-        let rule_methods = regex_matcher(":method", &format!("(?i){}", escaped.join("|")), "");
+        let rule_methods = method_matcher(&self.methods);
 
         match takes {
             Takes::Methods => vec![rule_methods],
@@ -280,11 +315,16 @@ impl Routes {
         let methods = self.methods.join(" and ");
         let losses = plan.losses();
 
+        let keyless = match &self.keyed {
+            Some((keyed, _)) => format!(", or for a {} without a key", keyed.join(" or ")),
+            None => String::new(),
+        };
+
         let split = match plan.takes {
             Takes::Methods => format!(
                 "the route is split in two, so that its {methods} requests no longer have the route's {losses}. This \
                  includes requests that no rule covers, because a split by path would miss other spellings of a \
-                 covered path. Nothing changes for other methods"
+                 covered path. Nothing changes for other methods{keyless}"
             ),
             Takes::UnsafeMethods => format!(
                 "the route is split in two, so that only safe methods such as GET keep the route's {losses}"
@@ -562,6 +602,12 @@ fn with_conditions(plan: &Plan, route: &Part, header_matchers: &[String]) -> Res
     }
 
     Ok(copy)
+}
+
+fn method_matcher(methods: &[String]) -> String {
+    let escaped: Vec<String> = methods.iter().map(|method| escape(method)).collect();
+    // The filter covers `post` too.
+    regex_matcher(":method", &format!("(?i){}", escaped.join("|")), "")
 }
 
 fn regex_matcher(header: &str, regex: &str, more_fields: &str) -> String {

@@ -22,8 +22,10 @@ pub struct Proxy {
     pub trust: Trust,
     pub tokens: Option<Tokens>,
     pub timeouts: Timeouts,
-    /// Whether paths stay as they are sent, and requests that no rule covers have no time limit.
+    /// Whether requests that no rule covers have no time limit.
     pub is_transparent: bool,
+    /// Whether Envoy resolves dot segments and merges slashes, before the filter sees a path.
+    pub normalizes_paths: bool,
     /// The address of Envoy's admin interface; without one, it is on a Unix socket.
     pub admin: Option<SocketAddr>,
     /// The address of `/healthz`, `/readyz` and `/metrics`.
@@ -62,6 +64,7 @@ impl ProxyOptions {
             tokens: self.tokens()?,
             timeouts: handling.timeouts(),
             is_transparent: handling.transparent,
+            normalizes_paths: !handling.transparent,
             admin: self.admin,
             probes: self.admin_listen,
             console: self.console,

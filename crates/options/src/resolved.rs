@@ -88,7 +88,7 @@ impl Settings {
     }
 
     /// Merges all options but the store, and notes where each option was given.
-    fn without_store(given: &Given, file: Option<&RunSection>) -> Self {
+    pub fn without_store(given: &Given, file: Option<&RunSection>) -> Self {
         let empty = RunSection::default();
         let file = file.unwrap_or(&empty);
 

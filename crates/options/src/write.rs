@@ -17,22 +17,33 @@ const DEFAULT_FILE: &str = "records.db";
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
 
 impl Given {
+    /// These options, and the defaults of generated settings for those that are missing.
+    #[must_use]
+    pub fn with_generated_defaults(mut self) -> Self {
+        self.proxy.listen.get_or_insert(LISTEN);
+        if self.proxy.jwks.is_some() {
+            self.proxy.jwt_clock_skew.get_or_insert(CLOCK_SKEW);
+        }
+        self.handling.transparent = true;
+        self
+    }
+
     /// The field `run` for `init`, with a file for the records if no store is named. `rebase` gives
     /// each path as the file needs it.
-    pub fn write(&self, rebase: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, InputError> {
-        let mut proxy = self.proxy.clone();
-        proxy.listen.get_or_insert(LISTEN);
-        if proxy.jwks.is_some() {
-            proxy.jwt_clock_skew.get_or_insert(CLOCK_SKEW);
-        }
+    pub fn write(self, rebase: impl Fn(&Path) -> PathBuf) -> Result<Vec<RunSetting>, InputError> {
+        let Self {
+            proxy,
+            store,
+            handling,
+        } = self.with_generated_defaults();
         proxy
             .check(&Handling::default())
             .map_err(|error| error.on_command_line())?;
 
         let groups = [
             proxy.write(&rebase),
-            self.store.write(&rebase)?,
-            self.handling.write(&rebase),
+            store.write(&rebase)?,
+            handling.write(&rebase),
         ];
         Ok(groups.into_iter().flatten().collect())
     }
@@ -55,6 +66,10 @@ impl StoreArgs {
         let all = Self::from_flags(options);
 
         Store::choose(&all, None, Client::Envoy)?;
+        // The file has `store.shared_data` instead.
+        if self.is_embedded() {
+            return Ok(Vec::new());
+        }
         for text in redis {
             check_redis_for_file(text).map_err(|why| usage(format!("--redis: {why}")))?;
         }

@@ -197,6 +197,7 @@ fn fixed_configuration(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path, folder:
             metadata_key: metadata_key(&plugin.config).unwrap_or_default().to_owned(),
         }),
         is_transparent: proxy.is_transparent,
+        normalizes_paths: proxy.normalizes_paths,
         forwarded_key: plugin.forwarded_key.clone(),
         admin: proxy.admin,
         upstream: proxy.upstream.clone(),

@@ -153,7 +153,7 @@ async fn in_front_of(upstream: &str) -> Running {
     let service = listener_at(upstream);
     let addresses = addresses();
     let mut command = command::in_front_of(&format!("http://{service}"), addresses);
-    command.args(["--scope", "header:x-account-id", "--on-abandoned", "retain"]);
+    command.args(["--scope", "header:x-account-id"]);
 
     if !is_once() {
         if ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL"]

@@ -151,7 +151,7 @@ fn write_configuration(root: &Path, unit: &str, fake_service: &FakeService, port
         &root.join("etc"),
         &["init", "--upstream", &upstream, "--listen", &listen],
     )
-    .args(["--store", store]));
+    .args(["--scope", "header:x-account-id", "--store", store]));
 }
 
 /// Returns the shipped unit, with the command that Cargo has built.

@@ -28,9 +28,13 @@ fn bootstrap(init: &[&str], snippet: &[&str]) -> Value {
     let scratch = Scratch::new();
     let file = scratch.put(
         "own.yaml",
-        &run(&[&["init", "-", "--grpc"], init].concat())
-            .expect(0, "")
-            .out,
+        &run(&[
+            &["init", "-", "--grpc", "--scope=header:x-account-id"],
+            init,
+        ]
+        .concat())
+        .expect(0, "")
+        .out,
     );
     let whole = run(&[&["envoy-snippet", &file, "--whole"], snippet].concat())
         .expect(0, "")

@@ -64,15 +64,15 @@ const OF_RUN: &[Case] = &[
 /// Whole command lines, mostly of subcommands that only read or write files.
 #[rustfmt::skip]
 const OF_FILES: &[Case] = &[
-    ("init - --upstream NOWHERE --store own.db", "store: \"own.db\""),
-    ("init - --upstream NOWHERE --store-limit 3MiB", "store_limit: \"3MiB\""),
-    ("init - --upstream NOWHERE --redis REDIS --store-password-file own", "store_password_file: \"own\""),
-    ("init - --upstream NOWHERE --redis REDIS --redis-password-file own", "redis_password_file: \"own\""),
-    ("init - --upstream NOWHERE --redis REDIS --redis-user own", "redis_user: \"own\""),
-    ("init - --upstream NOWHERE --redis REDIS --cluster", "cluster: true"),
-    ("init - --upstream NOWHERE --redis REDIS --redis-ca own", "redis_ca: \"own\""),
-    ("init - --upstream NOWHERE --redis REDIS --redis-client-cert one --redis-client-key own", "redis_client_key: \"own\""),
-    ("init - --upstream NOWHERE --redis REDIS --sentinel primary", "can't ask Sentinels"),
+    ("init - --scope shared --upstream NOWHERE --store own.db", "store: \"own.db\""),
+    ("init - --scope shared --upstream NOWHERE --store-limit 3MiB", "store_limit: \"3MiB\""),
+    ("init - --scope shared --upstream NOWHERE --redis REDIS --store-password-file own", "store_password_file: \"own\""),
+    ("init - --scope shared --upstream NOWHERE --redis REDIS --redis-password-file own", "redis_password_file: \"own\""),
+    ("init - --scope shared --upstream NOWHERE --redis REDIS --redis-user own", "redis_user: \"own\""),
+    ("init - --scope shared --upstream NOWHERE --redis REDIS --cluster", "cluster: true"),
+    ("init - --scope shared --upstream NOWHERE --redis REDIS --redis-ca own", "redis_ca: \"own\""),
+    ("init - --scope shared --upstream NOWHERE --redis REDIS --redis-client-cert one --redis-client-key own", "redis_client_key: \"own\""),
+    ("init - --scope shared --upstream NOWHERE --redis REDIS --sentinel primary", "can't ask Sentinels"),
     ("IDEMPOTENCY_STORE_URL=own.db init - --upstream NOWHERE", "IDEMPOTENCY_STORE_URL: has no effect"),
     ("validate --json memory.yaml --redis REDIS", NOT_IN_MEMORY),
     ("validate --json memory.yaml --store own.db", NOT_IN_MEMORY),
@@ -279,7 +279,7 @@ async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
         Redis::start().await,
         Scratch::new(),
     );
-    run_in(scratch.path(), &["init"]).expect(0, "wrote");
+    run_in(scratch.path(), &["init", "--scope=header:x-account-id"]).expect(0, "wrote");
 
     let (service, store, module) = (
         fake_service.addr().to_string(),

@@ -163,7 +163,7 @@ pub fn ordinary_user(postgres: &Postgres) -> String {
     format!("postgres://shop@{}/postgres", postgres.addr())
 }
 
-/// Runs `init --envoy`, ends shadow mode, and runs `protect`.
+/// Runs `init --envoy` and `protect`.
 fn protected_folder(store: &str, store_port: &Port, more_settings: &str) -> Scratch {
     let folder = Scratch::with_files(&[("envoy.yaml", BOOTSTRAP)]);
     let init = [
@@ -177,8 +177,7 @@ fn protected_folder(store: &str, store_port: &Port, more_settings: &str) -> Scra
     run_in(folder.path(), &init).expect(0, "wrote");
 
     let written = read(folder.path().join(SETTINGS));
-    let enforcing = edit(&written, "mode: shadow", "mode: enforce");
-    let settings = edit(&enforcing, "127.0.0.1:9000", &store_port.addr().to_string());
+    let settings = edit(&written, "127.0.0.1:9000", &store_port.addr().to_string());
     folder.put(SETTINGS, &format!("{settings}{more_settings}\n"));
 
     run_in(folder.path(), &["protect", "--offline"]).expect(0, "wrote protected.yaml");

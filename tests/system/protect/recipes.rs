@@ -25,7 +25,15 @@ fn with_recipe(store: &str, recipe: &str) -> Folder {
 
 /// Does as the reference says.
 fn paste_recipe(folder: &Folder, recipe: &str) {
-    let printed = folder.run(&format!("init --recipe {recipe} -")).out;
+    let is_api = envoy_config::recipe::APIS
+        .iter()
+        .any(|api| api.name == recipe);
+    let scope = if is_api {
+        " --scope header:x-account-id"
+    } else {
+        ""
+    };
+    let printed = folder.run(&format!("init --recipe {recipe}{scope} -")).out;
     let (_, rest) = printed.split_once("\nrules:\n").unwrap();
     let rule = rest.split("\n\n").next().unwrap();
     folder.edit(SETTINGS, "\nrules:\n", &format!("\nrules:\n{rule}\n"));

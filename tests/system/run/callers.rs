@@ -101,7 +101,24 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     assert!(running.ask(&keyless).await.ran());
 
     assert_uncovered_requests_need_no_token(&running, &service, &of_another_signer).await;
+    assert_only_a_put_with_a_key_needs_a_token(&running, &service, &token).await;
     assert_output_has_the_reason_but_no_token(&running, &token).await;
+}
+
+async fn assert_only_a_put_with_a_key_needs_a_token(
+    running: &Running,
+    service: &FakeService,
+    token: &str,
+) {
+    assert!(running.ask(&Request::new("PUT", "/pay/x")).await.ran());
+
+    let (key, payment) = new_payment("/pay/x");
+    let put = payment.method("PUT");
+    assert!(!running.ask(&put).await.ran());
+    let first = running.ask(&authorized(&put, token)).await;
+    assert!(running.ask(&authorized(&put, token)).await.replays(&first));
+    assert!(!running.ask(&put).await.is_replay());
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// Neither a new token, nor the case of `Bearer`, nor another `x-account-id` changes the caller.

@@ -60,6 +60,8 @@ async fn assert_record_commands_need_no_flag(
 
     assert!(run(&["list"]).expect(0, "failed").err.contains(USING));
     run(&["inspect", "--key", &key, "--scope", "x-account-id=alice"]).expect(0, "failed");
+    let by_key = ["--key", &key, "--scope", "x-account-id=alice"];
+    run(&[&["resolve", "--status=201", "--dry-run"], &by_key[..]].concat()).expect(0, USING);
     run(&["resolve", &instance, "--status", "201", "--yes"]).expect(0, USING);
     assert_eq!(
         (
@@ -189,7 +191,10 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
         " --upstream 127.0.0.1:1",
         " --upstream 127.0.0.1:1 --redis 127.0.0.1:1 --redis-password-file password",
     ] {
-        run(&format!("init --force{options}")).expect(0, "wrote");
+        run(&format!(
+            "init --force --scope header:x-account-id{options}"
+        ))
+        .expect(0, "wrote");
         run(&format!("list --config idempotency.yaml --redis {redis}")).expect(0, "0 of 0 records");
         run(&format!("resolve abcdef12 --status 201 --redis {redis}"))
             .expect(exit::FINDINGS, "no record's key begins");
@@ -305,6 +310,7 @@ fn validate_and_run_find_the_same_mistakes() {
         "rules: [{ name: a, scope: [{ jwt_claim: sub, metadata_key: k }] }]",
     );
     let scope = |part: &str| format!("rules: [{{ name: a, scope: [{part}] }}]");
+    let in_memory = format!("store: {{ shared_data: {{}} }}\n{RULES}");
 
     // Each row has members of `run`, the rules, and the mistake, if there is one.
     #[rustfmt::skip]
@@ -324,8 +330,8 @@ fn validate_and_run_find_the_same_mistakes() {
         ("transparent: ", RULES, "run.transparent: expected a value"),
         ("redis: 'redis://:sesame@127.0.0.1'", RULES, "run.redis: a password doesn't belong"),
         ("redis_user: a", RULES, "need its address"),
-        ("console: true", RULES, "run.console: it can't read"),
-        ("settle: 'http://127.0.0.1:1/'", RULES, "run.settle: it can't read"),
+        ("console: true", &in_memory, "run.console: it can't read"),
+        ("settle: 'http://127.0.0.1:1/'", &in_memory, "run.settle: it can't read"),
         ("store: a.db, settle: 'http://me:sesame@127.0.0.1:1/'", RULES, "run.settle: expected a URL without a user"),
         ("store: a.db, settle: 'http://localhost:0/'", RULES, "run.settle: http://localhost:0 is the listener"),
         ("jwks: keys", claim, "run.jwt_issuer: missing"),
@@ -365,11 +371,11 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     let scratch = Scratch::new();
     let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
 
-    run("init --upstream 127.0.0.1:8080 --path /api/ --path /api --path /")
+    run("init --upstream 127.0.0.1:8080 --scope header:x-account-id --path /api/ --path /api --path /")
         .expect(0, "next: idempotency run\n");
     let yaml = read(scratch.path().join("idempotency.yaml"));
     assert!(
-        yaml.lines().count() < 58 && yaml.contains("on_abandoned: retain"),
+        yaml.lines().count() < 70 && yaml.contains("on_abandoned: retain"),
         "{yaml}"
     );
     assert!(
@@ -377,7 +383,10 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         "{yaml}"
     );
 
-    run("validate --strict").expect(0, "ok, rules api, api.2, default");
+    run("validate --strict").expect(
+        0,
+        "ok, rules api, api.put-delete, api.2, api.2.put-delete, default",
+    );
 
     assert_snippet_leaves_out_the_options_of_run(&scratch);
     assert_no_password_of_the_environment_is_written();
@@ -406,7 +415,7 @@ fn a_file_in_another_folder_names_the_certificate_of_the_folder_where_init_ran()
     let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
 
     std::fs::create_dir(scratch.path().join("sub")).unwrap();
-    run("init sub/a.yaml --upstream 127.0.0.1:8080 --tls-cert chain --tls-key key")
+    run("init sub/a.yaml --scope shared --upstream 127.0.0.1:8080 --tls-cert chain --tls-key key")
         .expect(0, "run --config sub/a.yaml");
     // The certificate doesn't exist, so the finding shows where it was looked for.
     run("validate sub/a.yaml").expect(exit::FINDINGS, "run.tls_cert: sub/../chain");
@@ -424,12 +433,18 @@ fn options_of_init_combine_with_recipes() {
     print_init(scratch, "--recipe stripe --path /hooks/s")
         .expect(0, r#"path: { prefix: "/hooks/s" } }"#)
         .expect(0, "on_abandoned: takeover");
-    print_init(scratch, "--recipe checkout --optional-key --max-body 2MB")
-        .expect(0, "on_abandoned: retain")
-        .expect(0, "missing_key: pass");
-    print_init(scratch, "--recipe mcp --path /rpc --timeout 2m")
-        .expect(0, r#"exact: "/rpc""#)
-        .expect(0, r#"timeout: "2m""#);
+    print_init(
+        scratch,
+        "--recipe checkout --scope shared --optional-key --max-body 2MB",
+    )
+    .expect(0, "on_abandoned: retain")
+    .expect(0, "missing_key: pass");
+    print_init(
+        scratch,
+        "--recipe mcp --scope shared --path /rpc --timeout 2m",
+    )
+    .expect(0, r#"exact: "/rpc""#)
+    .expect(0, r#"timeout: "2m""#);
 }
 
 #[test]
@@ -446,7 +461,7 @@ fn wrong_options_of_init_are_refused() {
         ("--max-body 5M", "write KB, MB or GB"),
         ("--scope jwt:sub", "needs --jwks"),
         (
-            "--redis redis://:sesame@127.0.0.1",
+            "--scope shared --redis redis://:sesame@127.0.0.1",
             "a password doesn't belong",
         ),
     ] {
@@ -458,15 +473,24 @@ fn wrong_options_of_init_are_refused() {
         );
     }
 
-    run_in(scratch.path(), &["init", "-", "--listen", "80"])
-        .expect(exit::USAGE, "--upstream: missing");
+    run_in(
+        scratch.path(),
+        &["init", "-", "--scope=shared", "--listen", "80"],
+    )
+    .expect(exit::USAGE, "--upstream: missing");
 }
 
 fn assert_no_password_of_the_environment_is_written() {
-    let ended = Cli::new(&["init", "-", "--upstream", "127.0.0.1:8080"])
-        .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
-        .env("REDIS_PASSWORD", "sesame")
-        .run();
+    let ended = Cli::new(&[
+        "init",
+        "-",
+        "--scope=shared",
+        "--upstream",
+        "127.0.0.1:8080",
+    ])
+    .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
+    .env("REDIS_PASSWORD", "sesame")
+    .run();
     assert!(!ended.expect(0, "records.db").out.contains("sesame"));
 }
 

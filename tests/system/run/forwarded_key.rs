@@ -120,7 +120,13 @@ async fn assert_a_new_key_header_is_not_reloaded(running: &Running, scratch: &Sc
 }
 
 /// Prints a configuration instead of writing it.
-const INIT: [&str; 4] = ["init", "-", "--upstream", "http://127.0.0.1:1"];
+const INIT: [&str; 5] = [
+    "init",
+    "-",
+    "--scope=header:x-account-id",
+    "--upstream",
+    "http://127.0.0.1:1",
+];
 
 #[test]
 fn a_useless_or_harmful_header_name_is_refused() {

@@ -6,21 +6,22 @@ use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 
+const SCOPE: &str = "--scope=header:x-account-id";
 /// One caller may fill only this part of the embedded store. The rest is kept for other callers.
 const SHARE_OF_ONE_CALLER: f64 = 0.75;
 
 #[test]
 fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
     for options in [
-        &[][..],
-        &["--inline", "--on-abandoned", "retain"],
+        &[SCOPE][..],
+        &[SCOPE, "--inline", "--on-abandoned", "takeover"],
         &["--timeout", "2m", "--scope", "header:On"],
     ] {
         let folder = tempfile::tempdir().unwrap();
         let run = |arguments: &[&str]| run_in(folder.path(), arguments);
         run(&[&["init"], options].concat()).expect(0, "--config idempotency.yaml");
-        assert!(read(folder.path().join("idempotency.yaml")).lines().count() < 41);
-        run(&["validate", "--strict", "idempotency.yaml"]).expect(0, "ok, rule default");
+        assert!(read(folder.path().join("idempotency.yaml")).lines().count() < 52);
+        run(&["validate", "--strict", "idempotency.yaml"]).expect(0, "ok, rules default");
 
         let whole = run(&["envoy-snippet", "idempotency.yaml", "--whole"])
             .expect(0, "")
@@ -37,7 +38,7 @@ fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
             "--allow=scope-forgeable",
             "envoy.yaml",
         ])
-        .expect(0, "ok, rule default");
+        .expect(0, "ok, rules default");
     }
 }
 
@@ -48,6 +49,7 @@ fn the_quota_lets_one_caller_reach_the_rate_with_1_kib_responses() {
         let yaml = run(&[
             "init",
             "-",
+            SCOPE,
             "--rate",
             &rate.to_string(),
             "--record-ttl",
@@ -73,8 +75,8 @@ fn the_quota_lets_one_caller_reach_the_rate_with_1_kib_responses() {
 #[test]
 fn a_rate_or_a_record_ttl_that_the_store_cannot_have_is_refused() {
     // The largest table has 2²⁴ records. 145 keys per second × 86,400 s / 0.75 just fit.
-    run(&["init", "-", "--rate", "146"]).expect(exit::USAGE, "shorten --record-ttl");
-    run(&["init", "-", "--record-ttl", "1s"]).expect(exit::USAGE, "record_ttl");
+    run(&["init", "-", SCOPE, "--rate", "146"]).expect(exit::USAGE, "shorten --record-ttl");
+    run(&["init", "-", SCOPE, "--record-ttl", "1s"]).expect(exit::USAGE, "record_ttl");
 }
 
 #[test]
@@ -82,7 +84,7 @@ fn a_failure_is_kept_as_long_as_a_response() {
     let scratch = Scratch::new();
     for options in [&[][..], &["--recipe", "checkout"]] {
         let yaml = run(&[
-            &["init", "-", "--record-ttl", "30d", "--rate", "1"],
+            &["init", "-", SCOPE, "--record-ttl", "30d", "--rate", "1"],
             options,
         ]
         .concat())
@@ -110,7 +112,7 @@ fn a_failure_is_kept_as_long_as_a_response() {
 #[test]
 fn raising_only_record_ttl_gets_a_warning() {
     let scratch = Scratch::new();
-    let edited = run(&["init", "-"])
+    let edited = run(&["init", "-", SCOPE])
         .out
         .replace("record_ttl: 24h", "record_ttl: 30d");
     run(&["validate", "--strict", &scratch.put("edited.yaml", &edited)])
@@ -130,9 +132,10 @@ fn a_store_in_which_failures_can_be_resolved_keeps_them_for_a_week() {
         (format!("{upstream} --record-ttl 2d"), Some(7)),
         (format!("{upstream} --record-ttl 30d"), Some(30)),
         (format!("{upstream} --recipe checkout"), None),
-        ("--inline".to_owned(), None),
+        ("--inline".to_owned(), Some(1)),
+        (format!("{upstream} --store embedded"), Some(1)),
     ] {
-        let line = format!("init - {options}");
+        let line = format!("init - {SCOPE} {options}");
         let yaml = run(&line.split(' ').collect::<Vec<_>>()).expect(0, "").out;
         let days = yaml
             .lines()
@@ -145,14 +148,15 @@ fn a_store_in_which_failures_can_be_resolved_keeps_them_for_a_week() {
 }
 
 #[test]
-fn init_says_that_run_enforces_at_once_and_how_to_begin_in_shadow_mode() {
+fn init_says_that_it_enforces_and_how_to_begin_in_shadow_mode() {
     let scratch = Scratch::new();
     let path = scratch.path().join("idempotency.yaml");
 
     run_in(
         scratch.path(),
-        &["init", "--upstream", "http://127.0.0.1:1"],
+        &["init", "--upstream", "http://127.0.0.1:1", SCOPE],
     )
+    .expect(0, "without an Idempotency-Key header will get 400")
     .expect(0, "add the line `mode: shadow` to `defaults`");
 
     let as_advised = read(&path).replace("\ndefaults:\n", "\ndefaults:\n  mode: shadow\n");
@@ -171,8 +175,13 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
 
     // Only a store that other services can share gets the advice, and the file doesn't change for
     // it.
-    assert!(!init("--store records.db").out.contains("namespace"));
-    init("--store postgres://a@127.0.0.1:1/a").expect(0, "give each its own `namespace`");
+    assert!(
+        !init("--scope shared --store records.db")
+            .out
+            .contains("namespace")
+    );
+    init("--scope shared --store postgres://a@127.0.0.1:1/a")
+        .expect(0, "give each its own `namespace`");
     assert!(!written().contains("namespace"));
 
     // An API key is a secret, so `init` doesn't store the caller as a label by itself.
@@ -195,17 +204,28 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
 fn a_file_is_only_replaced_on_request() {
     let scratch = Scratch::new();
     let file = scratch.put("idempotency.yaml", "mine");
-    run(&["init", &file]).expect(exit::REFUSED, "would erase your edits");
+    run(&["init", &file, SCOPE]).expect(exit::REFUSED, "would erase your edits");
     // Not even `--force` replaces it if an option is wrong.
     run(&["init", &file, "--force", "--scope", "header:two words"])
         .expect(exit::USAGE, "two words");
     assert_eq!(read(&file), "mine");
 
-    run(&["init", &file, "--force"]).expect(0, "wrote");
+    run(&["init", &file, "--force", SCOPE]).expect(0, "wrote");
     assert!(
-        read(&file).contains("execution: detached")
-            && read(&file).contains("on_abandoned: takeover")
+        read(&file).contains("execution: detached") && read(&file).contains("on_abandoned: retain")
     );
+}
+
+/// Adds a scope to the options, unless they name a webhook's recipe, which has its own.
+fn with_scope(options: &str) -> String {
+    let is_webhook = envoy_config::recipe::WEBHOOKS
+        .iter()
+        .any(|recipe| options.contains(recipe.name));
+    if is_webhook {
+        options.to_owned()
+    } else {
+        format!("{SCOPE} {options}")
+    }
 }
 
 /// The Envoy bootstrap that `envoy-snippet` prints for this configuration.
@@ -217,17 +237,19 @@ fn snippet(scratch: &Scratch, yaml: &str) -> Ended {
 fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
     let scratch = Scratch::new();
 
-    // A detached route ends just before `execute_timeout`, which is 30 s by default. An inline one
+    // A detached route ends just before `execute_timeout`, which is 2 min by default. An inline one
     // gets `--timeout`, but at least Envoy's default of 15 s.
     for (options, timeout) in [
-        (&[][..], "29.9s"),
-        (&["--timeout=5s"], "4.9s"),
-        (&["--timeout=2m", "--grpc"], "119.9s"),
+        (&[][..], "119.9s"),
+        (&["--execute-timeout=5s"], "4.9s"),
+        (&["--timeout=2m", "--grpc"], "239.9s"),
         (&["--recipe=checkout", "--timeout=500ms"], "0.45s"),
         (&["--inline", "--timeout=2m"], "120s"),
         (&["--inline", "--timeout=5s"], "15s"),
     ] {
-        let yaml = run(&[&["init", "-"], options].concat()).expect(0, "").out;
+        let yaml = run(&[&["init", "-", SCOPE], options].concat())
+            .expect(0, "")
+            .out;
         let whole = snippet(&scratch, &yaml).out;
         let timeouts: Vec<_> = whole
             .lines()
@@ -249,26 +271,30 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
     }
 
     // The snippet without `--whole` names the default limit too.
-    let usual = scratch.put("usual.yaml", &run(&["init", "-"]).out);
-    run(&["envoy-snippet", &usual]).expect(0, " timeout: 29.9s");
+    let usual = scratch.put("usual.yaml", &run(&["init", "-", SCOPE]).out);
+    run(&["envoy-snippet", &usual]).expect(0, " timeout: 119.9s");
 }
 
 #[test]
 fn the_route_has_the_time_of_the_rule_that_needs_the_longest() {
     let scratch = Scratch::new();
     let slow =
-        "rules:\n- { name: slow, match: { path: { prefix: /slow } }, execute_timeout: 2m }\n";
-    snippet(&scratch, &run(&["init", "-"]).out.replace("rules:\n", slow))
-        .expect(0, " timeout: 119.9s");
+        "rules:\n- { name: slow, match: { path: { prefix: /slow } }, execute_timeout: 5m }\n";
+    snippet(
+        &scratch,
+        &run(&["init", "-", SCOPE]).out.replace("rules:\n", slow),
+    )
+    .expect(0, " timeout: 299.9s");
 }
 
 #[test]
-fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key() {
+fn a_request_outlasts_its_client_and_only_a_durable_store_gets_labels_and_no_recipe_labels_its_key()
+{
     let scratch = Scratch::new();
     // Each row has the options, and all lines of the file that are labels or time limits.
     #[rustfmt::skip]
     let rows = [
-        ("", "execute_timeout: 30s, wait_timeout: 30s"),
+        ("", "execute_timeout: 2m, respond_timeout: 30s, wait_timeout: 30s"),
         ("--execute-timeout 10s", "execute_timeout: 10s, wait_timeout: 10s"),
         ("--execute-timeout 5m", "execute_timeout: 5m, respond_timeout: 30s, wait_timeout: 30s"),
         ("--upstream UP", "execute_timeout: 2m, respond_timeout: 30s, wait_timeout: 30s, labels: [method, path, key]"),
@@ -287,7 +313,10 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
     ];
 
     for (options, expected) in rows {
-        let line = format!("init - {}", options.replace("UP", "127.0.0.1:1"));
+        let line = format!(
+            "init - {}",
+            with_scope(&options.replace("UP", "127.0.0.1:1"))
+        );
 
         let yaml = run(&line.split_whitespace().collect::<Vec<_>>())
             .expect(0, "")
@@ -317,7 +346,7 @@ fn a_detached_rule_waits_for_two_thirds_of_its_shorter_timeout_and_at_most_10_se
         ("--recipe slack --timeout 3s", Some("2s")),
         ("--inline", None),
     ] {
-        let line = format!("init - --upstream 127.0.0.1:1 {options}");
+        let line = format!("init - --upstream 127.0.0.1:1 {}", with_scope(options));
         let yaml = run(&line.split_whitespace().collect::<Vec<_>>())
             .expect(0, "")
             .out;
@@ -336,9 +365,9 @@ fn time_limits_and_labels_that_contradict_other_options_are_refused() {
         ("init - --timeout 1m --execute-timeout 5s", "--execute-timeout: got 5s, expected at least the timeout of 1m"),
         ("run --upstream 127.0.0.1:1 --scope shared --timeout 1m --execute-timeout 5s", "--execute-timeout: got 5s"),
         ("init - --inline --execute-timeout 1m", "cannot be used with"),
-        ("init - --recipe mcp --execute-timeout 1m", "recipes are inline"),
+        ("init - --scope shared --recipe mcp --execute-timeout 1m", "recipes are inline"),
         ("init - --recipe stripe --labels path,key", "can hold a token"),
-        ("init - --recipe checkout --labels caller", "can hold a token"),
+        ("init - --scope shared --recipe checkout --labels caller", "can hold a token"),
         ("init - --labels order", "expected method, path, key, caller or error"),
         ("run --config own.yaml --labels key", "cannot be used with"),
         ("run --labels key", "edit its rules"),
@@ -395,14 +424,14 @@ fn init_says_when_settle_could_store_no_answer() {
     ];
 
     assert!(
-        run(&init)
+        run(&[&init[..], &[SCOPE]].concat())
             .expect(0, "")
             .err
             .contains("its labels lack caller")
     );
 
     assert_eq!(
-        run(&[&init[..], &["--labels", "key,caller"]].concat())
+        run(&[&init[..], &[SCOPE, "--labels", "key,caller"]].concat())
             .expect(0, "")
             .err,
         ""

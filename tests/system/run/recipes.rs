@@ -14,12 +14,16 @@ use testkit::{FakeService, Request};
 /// One caller may fill only this part of the embedded store. The rest is kept for other callers.
 const SHARE_OF_ONE_CALLER: f64 = 0.75;
 
-/// The arguments of `init -` with these options.
+/// The arguments of `init -` with these options, and with a scope if a recipe needs one.
 fn init(options: &str) -> Vec<&str> {
-    ["init", "-"]
-        .into_iter()
-        .chain(options.split(' '))
-        .collect()
+    let mut arguments = vec!["init", "-"];
+    arguments.extend(options.split(' '));
+
+    let has_api = recipe::APIS.iter().any(|api| options.contains(api.name));
+    if has_api && !options.contains("--scope") {
+        arguments.push("--scope=header:x-account-id");
+    }
+    arguments
 }
 
 fn recipe_names() -> BTreeSet<String> {
@@ -51,8 +55,8 @@ fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
     ];
     for name in &names {
         assert!(offers.iter().all(|text| text.contains(name)), "{name}");
-        let yaml = run(&["init", "-", "--recipe", name]).expect(0, "").out;
-        assert!(yaml.lines().count() < 50, "{yaml}");
+        let yaml = run(&init(&format!("--recipe {name}"))).expect(0, "").out;
+        assert!(yaml.lines().count() < 52, "{yaml}");
         assert_eq!(
             yaml.contains("for webhooks, use"),
             recipe::WEBHOOKS.iter().any(|it| it.name == name)
@@ -209,7 +213,14 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
     let (scratch, service) = (Scratch::new(), FakeService::start().await);
     let file = scratch.put("recipes.yaml", "");
     run(&[
-        "init", &file, "--force", "--recipe", "stripe", "--recipe", "checkout",
+        "init",
+        &file,
+        "--force",
+        "--recipe",
+        "stripe",
+        "--recipe",
+        "checkout",
+        "--scope=header:x-account-id",
     ])
     .expect(0, "--store records.db");
     let running = Running::start(&url(&service), &["--config", &file]).await;
@@ -290,7 +301,7 @@ fn explain_takes_the_scope_of_each_recipe_from_the_request() {
     for recipe in recipe::all() {
         let file = scratch.put(
             "one.yaml",
-            &run(&["init", "-", "--recipe", recipe.name])
+            &run(&init(&format!("--recipe {}", recipe.name)))
                 .expect(0, "")
                 .out,
         );

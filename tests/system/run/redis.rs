@@ -30,7 +30,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
         format!("redis://{}", redis.addr()),
         scratch.put("idempotency.yaml", ""),
     );
-    run(&["init", &file, "--force"]).expect(0, "wrote");
+    run(&["init", &file, "--force", "--scope=header:x-account-id"]).expect(0, "wrote");
     let start = async || {
         Running::start_with(
             &url(&service),

@@ -1,5 +1,5 @@
-//! What clients get from a service that `run` protects, mostly with flags alone. The records are in
-//! Envoy's memory. With flags, execution is detached unless a test says `--inline`.
+//! What clients get from a service that `run` protects, mostly with flags alone. With flags,
+//! execution is detached unless a test says `--inline`.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
@@ -86,8 +86,8 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     let start_lines = running.output();
     for note in [
         "new keys per second",
-        "on_abandoned is takeover",
-        "records are in memory",
+        "on_abandoned is retain",
+        "/idempotency/records_localhost_",
     ] {
         assert!(start_lines.contains(note), "{note}");
     }
@@ -208,7 +208,7 @@ fn assert_files_are_private_and_valid(running: &Running) {
         "--allow=scope-forgeable",
         folder.join("envoy.yaml").to_str().unwrap(),
     ])
-    .expect(0, "ok, rule default");
+    .expect(0, "ok, rules default");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -221,7 +221,9 @@ async fn a_service_may_start_after_run_and_an_inline_stream_may_outlast_the_time
         "--timeout",
         "2s",
         "--on-abandoned",
-        "retain",
+        "takeover",
+        "--store",
+        "embedded",
         "--admin",
         "0",
         "--labels",
@@ -274,7 +276,8 @@ async fn assert_start_lines_describe_the_options(running: &Running) {
         .wait_output("start the service, or correct --upstream")
         .await;
     for note in [
-        "on_abandoned is retain",
+        "on_abandoned is takeover",
+        "records are in memory",
         "execution is inline",
         "admin interface is at http://127.0.0.1:",
     ] {

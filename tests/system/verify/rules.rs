@@ -12,10 +12,14 @@ use super::command;
 
 /// Writes the file of a recipe, and returns its path.
 pub fn recipe(scratch: &Scratch, name: &str) -> String {
-    scratch.put(
-        &format!("{name}.yaml"),
-        &run(&["init", "-", "--recipe", name]).expect(0, "").out,
-    )
+    let mut init = vec!["init", "-", "--recipe", name];
+    if envoy_config::recipe::APIS
+        .iter()
+        .any(|api| api.name == name)
+    {
+        init.push("--scope=header:x-account-id");
+    }
+    scratch.put(&format!("{name}.yaml"), &run(&init).expect(0, "").out)
 }
 
 /// `REAL` marks the value that must get a fresh key, and `KEPT` one that must stay.

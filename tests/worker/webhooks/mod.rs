@@ -16,9 +16,9 @@ use crate::SECOND;
 const OK: Option<u16> = Some(200);
 /// The handler answers too late every time, since no sender has more than five deliveries.
 const ALWAYS_LATE: [Handling; 5] = [Handling::AnswersLate; 5];
-/// These recipes accept bodies of any size. Detached execution needs the whole body in memory, so
-/// they execute inline, while the other recipes detach.
-const RECIPES_OF_ANY_SIZE: [&str; 3] = ["github", "shopify", "standard-webhooks"];
+/// GitHub's events can be larger than the 16 MiB that a detached execution can hold, so its recipe
+/// executes inline.
+const RECIPE_OF_ANY_SIZE: &str = "github";
 
 #[test]
 fn each_recipe_has_a_sender_and_says_that_the_handler_may_run_twice() {
@@ -225,7 +225,7 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
 #[test]
 fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body() {
     for (sender, store) in each_sender_and_store() {
-        let takes_any_size = RECIPES_OF_ANY_SIZE.contains(&sender.recipe);
+        let takes_any_size = sender.recipe == RECIPE_OF_ANY_SIZE;
         // An inline request ends when its sender gives up, so every retry runs and none succeeds.
         let expected = if takes_any_size {
             (false, sender.retries.len() + 1)
@@ -252,13 +252,11 @@ fn a_recipe_of_any_size_can_be_detached_as_the_page_shows() {
     let mut settings: serde_json::Value = serde_saphyr::from_str(block).unwrap();
     settings["max_request_body_bytes"] = json!("1MiB");
 
-    for recipe in RECIPES_OF_ANY_SIZE {
-        let mut endpoint = Endpoint::with(named(recipe), Store::SharedData, &settings);
-        assert_eq!(
-            (endpoint.deliver("e1", &ALWAYS_LATE), endpoint.runs),
-            (true, 1)
-        );
-    }
+    let mut endpoint = Endpoint::with(named(RECIPE_OF_ANY_SIZE), Store::SharedData, &settings);
+    assert_eq!(
+        (endpoint.deliver("e1", &ALWAYS_LATE), endpoint.runs),
+        (true, 1)
+    );
 }
 
 #[test]

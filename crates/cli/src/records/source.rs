@@ -218,7 +218,7 @@ fn missing_store(config_path: Option<&Path>) -> Failure {
         return Failure::usage(format!("{STORE_OPTION} is missing"));
     };
     Failure::usage(format!(
-        "{STORE_OPTION} is missing, and {} has no `redis` under `run`, nor a `store`. Records in Envoy's memory can't be read from outside",
+        "{STORE_OPTION} is missing, and {} has no `redis` under `run`, nor a `store`. Pass the file that `run` prints at its start. Records in Envoy's memory can't be read from outside",
         path.display()
     ))
 }

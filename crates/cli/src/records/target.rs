@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use idempotency::config::{ProtectConfig, RedisConfig, Rule, Scope};
+use idempotency::config::{Mode, ProtectConfig, RedisConfig, Rule, Scope};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::label;
 use idempotency_manifest::File;
@@ -40,8 +40,8 @@ pub struct Args {
     /// The name of the filter to use, if the file contains several filters.
     #[arg(long, value_name = "NAME")]
     filter: Option<String>,
-    /// The rule that covers the request. You need this option only if there are several rules, and
-    /// either you pass --key or the record doesn't specify its rule.
+    /// The rule that covers the request. You need this option only if you pass --key and the rules
+    /// differ in their scope, key, namespace or mode, or if the record doesn't specify its rule.
     #[arg(long, value_name = "NAME")]
     rule: Option<String>,
     /// One part of the rule's scope, which identifies the caller. Repeat the option for each part
@@ -160,7 +160,11 @@ impl Args {
         let (Some(settings), Some(key)) = (settings, &self.key) else {
             return Err(Failure::usage("--config and --key, or --redis-key"));
         };
-        let Some(rule) = &settings.rule else {
+        let Some(rule) = settings
+            .rule
+            .as_ref()
+            .or_else(|| any_of_alike(&settings.rules))
+        else {
             return Err(Failure::usage("--rule: there are several"));
         };
 
@@ -216,7 +220,7 @@ impl Args {
         if let [only] = rules {
             return Ok(Some(Rc::clone(only)));
         }
-        if self.key.is_some() {
+        if self.key.is_some() && any_of_alike(rules).is_none() {
             return Err(Failure::usage(format!(
                 "--rule is needed: one of {}. {HINT}",
                 rule_names(rules)
@@ -257,6 +261,20 @@ impl Args {
         }
         Ok(caller)
     }
+}
+
+/// Returns one of the rules that are not off, if they all give a caller's key the same record.
+fn any_of_alike(rules: &[Rc<Rule>]) -> Option<&Rc<Rule>> {
+    let mut active = rules.iter().filter(|rule| rule.mode != Mode::Off);
+    let first = active.next()?;
+
+    let is_alike = |rule: &Rc<Rule>| {
+        rule.mode == first.mode
+            && rule.namespace == first.namespace
+            && rule.scope == first.scope
+            && rule.key == first.key
+    };
+    active.all(is_alike).then_some(first)
 }
 
 fn rule_names(rules: &[Rc<Rule>]) -> String {

@@ -53,8 +53,9 @@ pub struct Run {
     pub tls: Option<Certificate>,
     pub trust: Trust,
     pub jwt: Option<Jwt>,
-    /// Whether paths stay as they are sent, and requests that no rule covers have no time limit.
+    /// Whether requests that no rule covers have no time limit.
     pub is_transparent: bool,
+    pub normalizes_paths: bool,
     /// `None` if the service gets the key as the client has sent it.
     pub forwarded_key: Option<ForwardedKey>,
     /// The address of the admin interface; without one, it is on `paths.admin_socket`.

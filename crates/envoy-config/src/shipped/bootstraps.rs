@@ -163,6 +163,22 @@ pub fn compose() -> Bootstrap {
     bootstrap
 }
 
+pub fn first_story() -> Result<Bootstrap, ScanError> {
+    Ok(example(
+        about!("first-story"),
+        wasm(plugins::first_story()?),
+    ))
+}
+
+pub fn first_crash() -> Result<Bootstrap, ScanError> {
+    let link = link(Socket::local(REDIS_PORT));
+    let filter = wasm(plugins::first_crash(&link.name)?);
+    Ok(Bootstrap {
+        store: Some(Store::Link(link)),
+        ..example(about!("first-crash"), filter)
+    })
+}
+
 pub fn webhooks() -> Result<Bootstrap, ScanError> {
     let store = JsonStore::Embedded(Size {
         max_records: 1 << 20,
@@ -179,6 +195,8 @@ pub fn webhooks() -> Result<Bootstrap, ScanError> {
         &Recipes::new(store, recipe::WEBHOOKS)?,
         host,
     );
+    // Twice the largest body of the recipes.
+    bootstrap.listener.buffer_limit = 32 << 20;
     bootstrap.listener.idle_timeout = Seconds::Short(70.0);
     if let Some(execution) = &mut bootstrap.execution {
         execution.idle_timeout = bootstrap.listener.idle_timeout;

@@ -1,4 +1,4 @@
-//! The generated files of `envoy/` and `deploy/`. Each is a function that changes a few fields of a
+//! The generated files of `envoy/`, `deploy/` and `scripts/story/`. Each changes a few fields of a
 //! plain example: `envoy/redis.yaml`, for one, is `bootstraps::redis`, which adds the link to the
 //! bootstrap of `envoy/embedded.yaml`.
 //!
@@ -90,6 +90,8 @@ pub fn shipped() -> Result<Vec<(&'static str, String)>, saphyr::ScanError> {
         file("deploy/envoy.yaml", bootstraps::compose()),
         file("envoy/recipes/webhooks.yaml", bootstraps::webhooks()?),
         file("envoy/recipes/apis.yaml", bootstraps::apis()?),
+        file("scripts/story/embedded.yaml", bootstraps::first_story()?),
+        file("scripts/story/crash.yaml", bootstraps::first_crash()?),
     ])
 }
 

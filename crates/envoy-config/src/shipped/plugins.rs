@@ -6,6 +6,7 @@ use saphyr::ScanError;
 use crate::blocks::{Link, Nodes, Platform, Plugin, Socket, Topology};
 use crate::defaults::{RATE, RECORD_TTL, Size};
 use crate::recipe::{self, Recipe};
+use crate::starter::{Caller, Memory, Preamble, Starter};
 
 /// The `store` of a configuration in JSON.
 #[derive(Template)]
@@ -75,6 +76,38 @@ impl Payments {
         };
         Plugin::new(&self.to_string()).with_notes(&notes.to_string())
     }
+}
+
+/// What `init --scope header:x-account-id --path /payments` writes.
+pub fn first_story() -> Result<Plugin, ScanError> {
+    let head = Preamble {
+        memory: Some(Memory::plain(Size::sustaining(RATE, RECORD_TTL))),
+        ..Preamble::default()
+    };
+    from_yaml(&as_from_init(head, None))
+}
+
+/// The same with `--on-abandoned takeover`, in the Redis behind `link`, and with a lease for whose
+/// end a visitor can wait.
+pub fn first_crash(link: &str) -> Result<Plugin, ScanError> {
+    let yaml = as_from_init(Preamble::default(), Some("takeover"));
+    let more = format!(
+        "\nstore: {{ redis: {{ cluster: {link}, format: compact, timeout: 1s }} }}\ndefaults:\n  lock_ttl: 4s\n"
+    );
+    from_yaml(&yaml.replacen("\ndefaults:\n", &more, 1))
+}
+
+fn as_from_init(head: Preamble, on_abandoned: Option<&'static str>) -> String {
+    let scope = Caller::Header("x-account-id".to_owned());
+    let paths = ["/payments".to_owned()];
+
+    let mut starter = Starter::new(head, &scope, &paths);
+    starter.on_abandoned = on_abandoned.unwrap_or(starter.on_abandoned);
+    starter.to_string()
+}
+
+fn from_yaml(yaml: &str) -> Result<Plugin, ScanError> {
+    Ok(Plugin::new(&recipe::settings_as_json(yaml)?))
 }
 
 #[derive(Template)]

@@ -1,6 +1,6 @@
 # The filter matches its rules against every reading of a path, so none of these settings decides what it covers.
-normalize_path: {{ !run.is_transparent }}
-merge_slashes: {{ !run.is_transparent }}
+normalize_path: {{ run.normalizes_paths }}
+merge_slashes: {{ run.normalizes_paths }}
 path_with_escaped_slashes_action: KEEP_UNCHANGED
 http_protocol_options:
   accept_http_10: true

@@ -1,7 +1,7 @@
 {{ head }}
 
 defaults:
-  {%- if !head.envoy.is_empty() %}
+  {%- if head.is_shadow %}
   {% include "starter/shadow.yaml" %}
   {%- endif %}
   # How the filter recognizes the caller. Each caller has its own keys. Clients must not be able to forge this value,
@@ -18,11 +18,9 @@ defaults:
   # How long a response is stored for retries. After this time, a request with the same key runs again.
   # So make it longer than any client keeps retrying.
   record_ttl: {{ self::shown(*record_ttl) }}
-  {%- if let Some(failed_ttl) = self.failed_ttl() %}
   # How long a failed request stays blocked, which means that its retries get 424. After this time, a retry runs again.
   # If you raise record_ttl, keep this setting at least as long.
-  failed_ttl: {{ self::shown(failed_ttl.clone()) }}
-  {%- endif %}
+  failed_ttl: {{ self::shown(self.failed_ttl()) }}
   {%- if is_inline %}
   # With `inline`, the client gets the response as it arrives, so your service can stream. But if the client
   # disconnects, Envoy cancels the request, and the retry gets 424.
@@ -40,7 +38,7 @@ defaults:
   {%- endif %}
   {%- if waits_for_service %}
   # {{ crate::timeouts::WAIT_FOR_SERVICE_COMMENT }}
-  wait_for_service: {{ self::shown(timeouts.wait_for_service()) }}
+  wait_for_service: {{ self::shown(self.limits().wait_for_service()) }}
   {%- endif %}
   {%- endif %}
   # If the first attempt is still running, a retry waits for its response. After wait_timeout, the retry gets 409.
@@ -49,19 +47,18 @@ defaults:
   # What happens to a retry if Envoy crashed during the first attempt. With `retain`, the retry gets 424.
   # With `takeover`, the retry runs, although your service may already have processed the first attempt.
   on_abandoned: {{ on_abandoned }}
-  {%- if self.compares_values() %}
-  # A retry must be the same request as the first attempt, or it gets 422. This setting lets it arrive on another port.
-  # It also lets the retry encode the same {% if has_grpc %}gRPC message, {% endif %}JSON, form or upload differently.
-  fingerprint: { authority: host, body: { as: value } }
+  {% include "starter/port.yaml" %}
+  {%- if compares_values %}
+  # A retry may encode the same {% if has_grpc %}gRPC message, {% endif %}JSON, form or upload differently.
+  fingerprint: { authority: {{ head.authority() }}, body: { as: value } }
   {%- else %}
-  # A retry must be the same request as the first attempt, or it gets 422. This setting lets it arrive on another port.
-  fingerprint: { authority: host }
+  fingerprint: { authority: {{ head.authority() }} }
   {%- endif %}
   {%- if !labels.words.is_empty() %}
   {{ labels|indent(2) }}
   {%- endif %}
 
-# The filter uses the first rule that matches a request.{% if !is_key_optional %} A protected request needs an Idempotency-Key header.{% endif %}
+# The filter uses the first rule that matches a request.{% if !is_key_optional %} A protected POST or PATCH needs an Idempotency-Key header.{% endif %}
 rules:
 {%- if has_grpc %}
 # This rule turns the filter off for health checks and reflection, so that they need no key.
@@ -71,11 +68,20 @@ rules:
   mode: "off"
 {%- endif %}
 {%- for (name, prefix) in self.rules() %}
-- name: {{ name }}
+- name: "{{ name }}"
   match: { methods: [POST, PATCH]{% if let Some(prefix) = prefix %}, path: { prefix: {{ prefix }} }{% endif %} }
   {%- if has_grpc %}
   # Protect gRPC calls too. A call sends its key in the metadata, as idempotency-key.
   grpc: protect
+  {%- endif %}
+# A PUT or DELETE is protected if it has a key, and is forwarded as it is otherwise.
+- name: "{{ name }}.put-delete"
+  match: { methods: [PUT, DELETE]{% if let Some(prefix) = prefix %}, path: { prefix: {{ prefix }} }{% endif %} }
+  {%- if !is_key_optional %}
+  missing_key: pass
+  {%- endif %}
+  {%- if let Caller::Jwt(_) = scope %}
+  require_caller: false
   {%- endif %}
 {%- endfor %}
 {%- if !is_inline && !head.has_section() %}

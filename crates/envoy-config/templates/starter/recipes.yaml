@@ -1,14 +1,14 @@
 {{ head }}
-{%- if has_apis || !labels.words.is_empty() || !head.envoy.is_empty() %}
+{%- if has_apis || !labels.words.is_empty() || head.is_shadow %}
 
 defaults:
-  {%- if !head.envoy.is_empty() %}
+  {%- if head.is_shadow %}
   {% include "starter/shadow.yaml" %}
   {%- endif %}
   {#- A webhook's scope has the port, so its fingerprint makes no difference. #}
   {%- if has_apis %}
-  # A retry of an API call must be the same request, or it gets 422. This setting lets it arrive on another port.
-  fingerprint: { authority: host }
+  {% include "starter/port.yaml" %}
+  fingerprint: { authority: {{ head.authority() }}, body: { as: value } }
   {%- endif %}
   {%- if !labels.words.is_empty() %}
   {{ labels|indent(2) }}

@@ -117,6 +117,11 @@ impl<'m> RouteCondition<'m> {
     /// Returns the `match` as JSON without its conditions on `:method`, so that two routes can be
     /// compared. The names of its own fields are normalized to camel case.
     pub fn without_methods(self) -> serde_json::Value {
+        self.without_methods_assuming(None)
+    }
+
+    /// Also leaves out the condition that a request has the header `assumed`.
+    pub(crate) fn without_methods_assuming(self, assumed: Option<&str>) -> serde_json::Value {
         let mut fields = serde_json::Map::new();
         for (name, value) in self.0.members() {
             if name != "headers" {
@@ -128,6 +133,9 @@ impl<'m> RouteCondition<'m> {
             .headers()
             .filter(|header| header.name() != ":method")
             .map(|header| header.0.to_json())
+            .filter(|header| {
+                *header != serde_json::json!({ "name": assumed, "present_match": true })
+            })
             .collect();
         if !other_headers.is_empty() {
             fields.insert("headers".to_owned(), other_headers.into());

@@ -9,6 +9,7 @@
 
 pub mod combinations;
 pub mod first_match;
+pub mod keyed;
 mod mesh_match;
 pub(crate) mod outline;
 pub mod overlap;

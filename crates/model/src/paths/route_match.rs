@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use idempotency::config::Config;
 use regex_syntax::escape;
 
+use super::keyed::KeyedMethods;
 use super::overlap::{Requests, RoutePath};
 use super::path_set::PathSet;
 use crate::automaton::Automaton;
@@ -13,6 +14,7 @@ use crate::envoy::{HeaderCondition, RouteCondition};
 pub(crate) struct MatchReader<'a> {
     /// The methods that a rule can cover.
     methods: BTreeSet<&'a str>,
+    keyed: Option<KeyedMethods<'a>>,
     /// The methods that each expression takes; `None` if it is too large.
     by_pattern: HashMap<String, Option<Vec<&'a str>>>,
     /// Whether only gRPC calls are considered. A route's `grpc` condition is then always met.
@@ -43,6 +45,7 @@ impl<'a> MatchReader<'a> {
             .map(String::as_str);
         Self {
             methods: listed.chain(["POST", "PUT", "PATCH", "DELETE"]).collect(),
+            keyed: KeyedMethods::from_config(config),
             by_pattern: HashMap::new(),
             has_only_grpc_calls: false,
         }
@@ -127,6 +130,16 @@ impl<'a> MatchReader<'a> {
                 .entry(OtherConditions::from_condition(condition))
                 .or_default();
             taken_methods.extend(requests.methods.iter().flatten());
+
+            // A route that also asks for the key takes all that the filter claims of these methods.
+            if let Some(keyed) = &self.keyed {
+                let others =
+                    OtherConditions(condition.without_methods_assuming(Some(keyed.header)));
+                let methods = requests.methods.iter().flatten().copied();
+                let claimed =
+                    methods.filter(|method| keyed.methods.iter().any(|listed| listed == method));
+                taken.0.entry(others).or_default().extend(claimed);
+            }
         }
     }
 

@@ -189,8 +189,8 @@ fn complete_execution(top: &mut Object, limits: Timeouts, is_tls: bool) -> Resul
     Ok(())
 }
 
-/// Sets `require_caller` on each rule whose scope has a JWT claim. `jwt_authn` lets every request
-/// pass, so the filter has to refuse those without a token.
+/// Sets `require_caller` on each rule whose scope has a JWT claim, unless the rule itself sets it.
+/// `jwt_authn` lets every request pass, so the filter has to refuse those without a token.
 fn require_callers(top: &mut Object) {
     let default_scope = top
         .get("defaults")
@@ -199,7 +199,7 @@ fn require_callers(top: &mut Object) {
 
     for rule in rules_mut(top) {
         let scope = rule.get("scope").or(default_scope.as_ref());
-        if scope.is_some_and(has_jwt_claim) {
+        if scope.is_some_and(has_jwt_claim) && get(rule, "require_caller").is_none() {
             set(rule, "require_caller", json!(true));
         }
     }

@@ -22,8 +22,8 @@ options! {
         timeout: Option<Duration> = duration(parse_timeout).comment("How long the service may take to begin its response to a protected request."),
 
         /// How long a request may run in total. If a request ends after its client got 504, the
-        /// response is still stored, and the retry gets that response [default: the value of
-        /// --timeout, but `init --upstream` writes twice that value, and at least 2m].
+        /// response is still stored, and the retry gets that response [default: twice the
+        /// value of --timeout, and at least 2m. With --config, the value of --timeout].
         #[arg(long, value_name = "DURATION", value_parser = parse_timeout, conflicts_with = "inline", help_heading = REQUESTS)]
         execute_timeout: Option<Duration> = duration(parse_timeout),
 

@@ -1,6 +1,6 @@
 //! The options that name the store: a file, PostgreSQL or Redis.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::parser::ValueSource;
@@ -14,6 +14,7 @@ use super::OptionSource;
 use super::codec::{Codec, only_a_flag, path, switch, text, value};
 use super::declare::options;
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};
+use crate::envoy_section::StoreSettings;
 
 const MIN_LIMIT_BYTES: u64 = 1 << 20;
 const RECORDS_HEADING: &str = "Records";
@@ -134,6 +135,10 @@ pub fn for_envoy(arg: clap::Arg) -> clap::Arg {
             "Keep the records in Redis, as --store does with a Redis URL. Pass redis://USER@HOST:PORT, or use rediss:// for TLS. \
              For a cluster, specify any node. Put the password into REDIS_PASSWORD or into a file",
         ),
+        "store" => arg.long_help(None).help(
+            "The store for the records. Pass an SQLite file such as records.db, postgres://USER@HOST:PORT/DATABASE, or \
+             redis://HOST:PORT. With the word embedded, they are in Envoy's memory, so a retry runs again after a restart",
+        ),
         "cluster" => arg.help("Connect to a Redis Cluster. You need this only if the Redis user may not call INFO"),
         "sentinel" => arg.hide(true),
         _ => arg,
@@ -205,6 +210,13 @@ impl StoreArgs {
 
     pub const fn is_named(&self) -> bool {
         self.options.is_named()
+    }
+
+    /// Whether `--store` asks for Envoy's memory. An existing file of that name may hold records, so
+    /// it comes first.
+    pub fn is_embedded(&self) -> bool {
+        let word = StoreSettings::EMBEDDED;
+        self.options.store.as_deref() == Some(word) && !Path::new(word).is_file()
     }
 
     /// Whether the option comes from a flag or the environment. `None` if it is not set.

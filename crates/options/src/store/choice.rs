@@ -73,6 +73,7 @@ impl Store {
         } else {
             match choice.options.store.clone() {
                 Some(url) if is_redis(&url) => choice.build_redis("store", &[url])?,
+                Some(_) if client == Client::Envoy && given.is_embedded() => choice.unnamed()?,
                 Some(text) => choice.build_database(&text, folder)?,
                 None => choice.unnamed()?,
             }

@@ -37,13 +37,18 @@ impl Running {
         Self::from_command(command).await
     }
 
-    /// Runs `init --upstream` with these options in the folder, and then `run` with none.
+    /// Runs `init --upstream` with these options in the folder, and then `run` with none. Unless
+    /// they have a scope or a recipe, the caller is that of [`Request`].
     pub async fn init(folder: &Path, upstream: &str, options: &[&str]) -> Self {
-        run_in(
-            folder,
-            &[&["init", "--upstream", upstream, "--listen", "0"], options].concat(),
-        )
-        .expect(0, "wrote");
+        let mut init = vec!["init", "--upstream", upstream, "--listen", "0"];
+        init.extend(options);
+        let names_caller =
+            |option: &&str| option.starts_with("--scope") || option.starts_with("--recipe");
+        if !options.iter().any(names_caller) {
+            init.push("--scope=header:x-account-id");
+        }
+
+        run_in(folder, &init).expect(0, "wrote");
         Self::start_in(folder).await
     }
 

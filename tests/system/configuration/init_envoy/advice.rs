@@ -39,7 +39,7 @@ fn the_label_caller_is_written_for_a_claim_and_suggested_for_a_header() {
 }
 
 /// A bootstrap with a listener for each service, which has its name.
-fn two_listeners(services: &[(&str, FakeService); 2], ports: [u16; 2]) -> String {
+pub fn two_listeners(services: &[(&str, FakeService); 2], ports: [u16; 2]) -> String {
     let source = parse_yaml(include_str!("../into/shops/retrying.yaml"));
 
     let (mut listeners, mut clusters) = (Vec::new(), Vec::new());
@@ -74,7 +74,6 @@ async fn two_listeners_that_are_separated_as_advised_each_run_a_payment_once() {
 
     let said = format!("{}{}", ended.out, ended.err);
     let part = parse_yaml(quoted_after(&said, "To separate them"));
-    folder.enforce();
     let mut settings = parse_yaml(&folder.text("idempotency.yaml"));
     settings["defaults"]["scope"]
         .as_array_mut()

@@ -16,7 +16,7 @@ const NORMALIZING: &str = "stat_prefix: shop
 /// A folder in which the rule is enforced. With `claims`, those are its scope instead of `sub`.
 fn enforcing(claims: &[&str]) -> Folder {
     let folder = Folder::with(SHOP);
-    let mut settings = folder.settings(&format!("{REDIS} {PAYMENTS}"));
+    let mut settings = folder.settings(&format!("{REDIS} {PAYMENTS} --mode shadow"));
 
     let scope = &mut settings["defaults"]["scope"];
     let mut parts = Vec::new();

@@ -26,8 +26,9 @@ fn each_wrong_option_gets_an_error_with_a_remedy() {
     #[rustfmt::skip]
     let rows = [
         (PAYMENTS.to_owned(), "--envoy needs --store. Pass redis://"),
-        (REDIS.to_owned(), "--envoy needs --scope"),
-        (format!("{REDIS} --recipe openai"), "--envoy needs --scope"),
+        (REDIS.to_owned(), "`init` needs --scope"),
+        (format!("{REDIS} --recipe openai"), "`init` needs --scope"),
+        (format!("{REDIS} --scope shared"), "even a login\n  -> pass --path"),
         (format!("{PAYMENTS} --store records.db"), "only `run` creates its file"),
         (format!("{PAYMENTS} --store mysql://127.0.0.1:1"), "expected a URL with redis://"),
         (format!("{PAYMENTS} --store redis://:hunter2@127.0.0.1:1"), "put it into a file"),

@@ -1,10 +1,11 @@
 //! `idempotency init --envoy`, and what `protect` makes of its file.
 //!
-//! `init --envoy` reads a user's bootstrap, and writes `idempotency.yaml` with rules in shadow
-//! mode. `protect` makes `protected.yaml` of the two.
+//! `init --envoy` reads a user's bootstrap, and writes `idempotency.yaml`. `protect` makes
+//! `protected.yaml` of the two.
 
 mod advice;
 mod changes;
+mod defaults;
 mod mistakes;
 mod settings;
 mod tokens;

@@ -20,7 +20,7 @@ fn config_of(bootstrap: &Value) -> Config {
 fn envoy_accepts_the_output_for_each_store_and_only_the_mode_must_change_to_enforce() {
     for store in [REDIS, POSTGRES, "--store embedded"] {
         let folder = Folder::with(SHOP);
-        folder.settings(&format!("{store} {PAYMENTS}"));
+        folder.settings(&format!("{store} {PAYMENTS} --mode shadow"));
 
         let shadowing = config_of(&folder.protect());
         folder.enforce();
@@ -46,9 +46,8 @@ fn init_writes_a_rule_with_the_settings_for_payments() {
     let settings = Folder::with(SHOP).settings(&options);
 
     let defaults = "
-        mode: shadow
         scope: [{ header: x-account-id }]
-        fingerprint: { authority: host }
+        fingerprint: { authority: host, body: { as: value } }
         execution: detached
         respond_timeout: 30s
         execute_timeout: 2m
@@ -60,13 +59,14 @@ fn init_writes_a_rule_with_the_settings_for_payments() {
         failed_ttl: 168h
         labels: [method, path, key]";
     let rules =
-        "[{ name: payments, match: { methods: [POST, PATCH], path: { prefix: /payments } } }]";
+        "[{ name: payments, match: { methods: [POST, PATCH], path: { prefix: /payments } } },
+          { name: payments.put-delete, match: { methods: [PUT, DELETE], path: { prefix: /payments } }, missing_key: pass }]";
     assert_eq!(settings["defaults"], parse_yaml(defaults));
     assert_eq!(settings["rules"], parse_yaml(rules));
 }
 
 #[test]
-fn each_recipe_begins_in_shadow_mode_and_one_mode_change_enforces_them_all() {
+fn each_recipe_can_begin_in_shadow_mode_and_one_mode_change_enforces_them_all() {
     let recipes: Vec<String> = envoy_config::recipe::all()
         .map(|recipe| format!("--recipe {}", recipe.name))
         .collect();
@@ -79,7 +79,7 @@ fn each_recipe_begins_in_shadow_mode_and_one_mode_change_enforces_them_all() {
         ("--recipe stripe".to_owned(), 1),
     ] {
         let folder = Folder::with(SHOP);
-        folder.settings(&format!("{REDIS} {options}"));
+        folder.settings(&format!("{REDIS} {options} --mode shadow"));
         let modes = || {
             Vec::from_iter(
                 config_of(&folder.protect())

@@ -61,7 +61,6 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
     let shop = with_partner(SHOP, "issuer: partner");
     let folder = Folder::with(&edit(&shop, "{ provider_name: login }", lenient));
     folder.settings(&format!("--store redis://{} {PAYMENTS}", redis.addr()));
-    folder.enforce();
 
     let mut bootstrap = folder.protect();
     let module = folder.0.path().join("idempotency.wasm");

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
-use envoy_config::starter::{Caller, Memory, Preamble, RunSetting};
-use idempotency::config::{Config, ConfigErrors};
+use envoy_config::starter::{Memory, Preamble, RunSetting};
+use idempotency::config::{Config, ConfigErrors, MissingKey};
 use idempotency_manifest as manifest;
 use idempotency_options::{
     Client, ConfigFile, EnvoySection, Given, Handling, ProxyOptions, Settings, StoreArgs,
@@ -35,18 +35,19 @@ const OWN_NAMESPACE: &str = "If several applications share this store, give each
 const NO_QUOTAS: &str = "These settings have no size limit and no quotas for PostgreSQL. Monitor its disk, because a single \
                          caller who sends a flood of requests can fill it. To limit how much each caller can store, add a \
                          line such as `store_limit: 10GiB` to the section `envoy`.";
-const ENFORCES_AT_ONCE: &str = "`run` enforces these rules at once. To watch your traffic first, add the line `mode: shadow` \
-                                to `defaults`.";
-const SHARED_RECORDS: &str = "These listeners share their records, so that a retry can arrive at any of them. If they lead to \
-                              different services, such as a sandbox and production, a request can get the other service's \
-                              response. To separate them, add `{ property: [destination, port] }` to the list `scope` before \
-                              you enforce.";
+const NEEDS_KEYS: &str = "These settings are enforced from the start, so a payment without an Idempotency-Key header will get \
+                          400. If you have live traffic, watch it first: add the line `mode: shadow` to `defaults`.";
+const ONLY_WATCHES: &str = "In shadow mode, the filter protects nothing, so a retry still runs again. Once `idempotency shadow` \
+                            passes, change `mode` to `enforce`.";
+const SHARED_RECORDS: &str = "These listeners share their records, so a request that uses a key again on another port gets 422. \
+                              If they lead to different services, such as a sandbox and production, each needs its own keys. \
+                              To separate them, add `{ property: [destination, port] }` to the list `scope` before the first \
+                              request.";
 
 /// Write the filter's settings into a new file, with comments that explain them.
 ///
 /// To add the filter to your own Envoy, pass --envoy, --scope and --store. The store is
-/// redis://HOST:PORT or postgres://…, or the word `embedded` for a trial. `init` then writes a rule
-/// for payments in shadow mode, in which the filter only counts what it would do. Next, run
+/// redis://HOST:PORT or postgres://…, or the word `embedded` for a trial. Next, run
 /// `idempotency protect`.
 ///
 /// To let `idempotency run` start an Envoy in front of your service, pass --upstream. The file then
@@ -55,7 +56,8 @@ const SHARED_RECORDS: &str = "These listeners share their records, so that a ret
 ///
 /// With neither --envoy nor --upstream, you get a file for `run --config` or `envoy-snippet`.
 ///
-/// Without --envoy, --scope is optional, and defaults to header:x-account-id.
+/// Each POST and PATCH then needs an Idempotency-Key header, or it gets 400. A PUT or DELETE is
+/// protected if it has one. If you have live traffic, begin with --mode shadow.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -81,6 +83,11 @@ pub struct Args {
     listener: Vec<String>,
     #[command(flatten)]
     rules: RuleArgs,
+    /// Whether the filter protects requests, or only counts what it would do [default: enforce].
+    ///
+    /// With --envoy, you must pass this option unless you pass --path or --recipe.
+    #[arg(long, value_enum, display_order = 3)]
+    mode: Option<Mode>,
     /// Write a ready-made rule for this webhook sender or API. Can be repeated.
     #[arg(long, value_name = "NAME", value_parser = recipe::parser(), display_order = 4)]
     recipe: Vec<String>,
@@ -104,6 +111,14 @@ pub struct Args {
     store: StoreArgs,
     #[command(flatten)]
     proxy: ProxyOptions,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Mode {
+    /// A retry gets the stored response, and a payment without a key gets 400.
+    Enforce,
+    /// Neither clients nor your service notice the filter, so a retry still runs again.
+    Shadow,
 }
 
 fn parse_rate(text: &str) -> Result<u32, &'static str> {
@@ -130,6 +145,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         .map_err(|error| error.on_command_line())?;
 
     let mut rules = Rules::named(&args.recipe)?;
+    if args.rules.scope.is_none() && rules.needs_caller() {
+        return Err(missing_scope());
+    }
     let yaml = if let Some(bootstrap) = &args.envoy {
         envoy::yaml(args, bootstrap, &mut rules, output)?
     } else if args.recipe.is_empty() {
@@ -145,7 +163,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         yaml.clone()
     } else {
         output_file::write(args, &yaml)?;
-        next_steps(args, &rules, &name)
+        next_steps(args, &rules, &config, &name)
     };
 
     if args.proxy.settle.is_some() {
@@ -168,9 +186,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// What to tell the user after the file `name` was written.
-fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
+fn next_steps(args: &Args, rules: &Rules, config: &Config, name: &str) -> String {
     let mut lines = vec![format!("wrote {name}")];
-    if rules.has_webhooks() && !args.has_run() {
+    if rules.has_webhooks() && args.is_in_memory() {
         lines.push(recipe::NEEDS_STORE.to_owned());
     }
     lines.extend(
@@ -179,8 +197,10 @@ fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
             .iter()
             .filter_map(|path| describe_prefix(path)),
     );
-    if args.proxy.upstream.is_some() {
-        lines.push(ENFORCES_AT_ONCE.to_owned());
+    if args.is_shadow() {
+        lines.push(ONLY_WATCHES.to_owned());
+    } else if refuses_payments_without_key(config, rules) {
+        lines.push(NEEDS_KEYS.to_owned());
     }
     if args.has_unlimited_database() {
         lines.push(NO_QUOTAS.to_owned());
@@ -195,6 +215,20 @@ fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
     lines.join("\n")
 }
 
+/// A webhook's sender always gives its key.
+fn refuses_payments_without_key(config: &Config, rules: &Rules) -> bool {
+    let mut enforced = config.enforced_rules();
+    !rules.has_only_webhooks() && enforced.any(|rule| rule.missing_key == MissingKey::Reject)
+}
+
+fn missing_scope() -> Failure {
+    Failure::usage(
+        "`init` needs --scope, which tells the filter how to recognize the caller. Pass jwt:CLAIM, header:NAME, \
+         cookie:NAME, authorization or shared. Clients must not be able to forge that value, or they can get another \
+         caller's responses. See docs/guides/payments.md#tell-callers-apart",
+    )
+}
+
 /// Says what `--path` covers, if that is more than the paths below it.
 fn describe_prefix(path: &str) -> Option<String> {
     (!path.ends_with('/')).then(|| {
@@ -206,16 +240,12 @@ fn describe_prefix(path: &str) -> Option<String> {
 
 /// Generates the YAML of the starter configuration, which is used without `--recipe`.
 fn starter_yaml(args: &Args) -> Result<String, Failure> {
-    let scope = args
-        .rules
-        .scope
-        .clone()
-        .unwrap_or_else(|| Caller::Header("x-account-id".to_owned()));
+    let scope = args.rules.scope.as_ref().ok_or_else(missing_scope)?;
     let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
     let memory = Memory::plain(Size::sustaining(args.rate.unwrap_or(RATE), record_ttl));
 
     let preamble = args.preamble(memory, args.rules.inline)?;
-    Ok(args.rules.render_yaml(&scope, preamble, record_ttl))
+    Ok(args.rules.render_yaml(scope, preamble, record_ttl))
 }
 
 /// Applies the options to the recipes' rules, and generates the YAML of the configuration.
@@ -286,6 +316,15 @@ impl Args {
         self.proxy != ProxyOptions::default() || self.store != StoreArgs::default()
     }
 
+    /// Whether a file without the field `envoy` gets the embedded store.
+    fn is_in_memory(&self) -> bool {
+        !self.has_run() || self.store.is_embedded()
+    }
+
+    fn is_shadow(&self) -> bool {
+        self.mode == Some(Mode::Shadow)
+    }
+
     /// Whether a user's own Envoy gets an SQL server without a limit.
     fn has_unlimited_database(&self) -> bool {
         let options = &self.store.options;
@@ -308,7 +347,7 @@ impl Args {
     /// Builds the top of the file: the field `run`, or else the embedded store, whose size is
     /// checked. `is_inline` says that no rule has a time limit of its own.
     fn preamble(&self, memory: Memory, is_inline: bool) -> Result<Preamble, Failure> {
-        if memory.size.max_records > MAX_RECORDS && !self.has_run() {
+        if memory.size.max_records > MAX_RECORDS && self.is_in_memory() {
             let remedy = if self.recipe.is_empty() {
                 "Lower --rate or shorten --record-ttl"
             } else {
@@ -323,7 +362,8 @@ impl Args {
 
         Ok(Preamble {
             run: self.run_settings(is_inline)?,
-            memory: (!self.has_run()).then_some(memory),
+            memory: self.is_in_memory().then_some(memory),
+            is_shadow: self.is_shadow(),
             ..Preamble::default()
         })
     }
@@ -342,8 +382,7 @@ impl Args {
         };
         let handling = Handling {
             timeout,
-            execute_timeout: None,
-            transparent: true,
+            ..Handling::default()
         };
         let given = Given {
             proxy: self.proxy.clone(),
@@ -382,7 +421,9 @@ impl Args {
             None if self.envoy.is_some() => format!("idempotency protect {quoted}"),
             Some(_) if name == NAME => "idempotency run".to_owned(),
             Some(_) => format!("idempotency run --config {quoted}"),
-            None => format!("idempotency run --upstream http://127.0.0.1:8080 --config {quoted}"),
+            None => format!(
+                "idempotency run --upstream http://127.0.0.1:8080 --store records.db --config {quoted}"
+            ),
         }
     }
 }

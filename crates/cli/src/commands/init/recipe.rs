@@ -46,6 +46,10 @@ impl Rules {
         self.0.iter().any(Rule::is_webhook)
     }
 
+    pub fn has_only_webhooks(&self) -> bool {
+        self.has_webhooks() && self.0.iter().all(Rule::is_webhook)
+    }
+
     /// Whether a recipe needs to be told who the caller is.
     pub fn needs_caller(&self) -> bool {
         let has_caller = |rule: &Rule| {
@@ -232,8 +236,8 @@ impl Rules {
 
     pub fn render_yaml(&self, args: &RuleArgs, preamble: Preamble) -> String {
         let rules = self.0.iter().map(|rule| rule.0.to_string()).collect();
-        let has_apis = !self.0.iter().all(Rule::is_webhook);
-        let labels = args.labels_or(&preamble, &[LabelWord::Method, LabelWord::Path]);
+        let has_apis = !self.has_only_webhooks();
+        let labels = args.labels_or(preamble.labels(&[LabelWord::Method, LabelWord::Path]));
         Recipes {
             head: preamble,
             rules,

@@ -1,5 +1,6 @@
 //! `idempotency run`: the arguments of the runner, and what it prints.
 
+mod default_store;
 mod hint;
 mod notes;
 mod own_envoy;
@@ -41,6 +42,10 @@ const RULE_OPTIONS: [&str; 7] = [
 /// Each POST and PATCH needs an Idempotency-Key header, and runs at most once per key. A retry gets
 /// the stored response, even if the client gave up on the first attempt. When you press Ctrl-C,
 /// running requests can finish.
+///
+/// With --scope, you get the settings that `init` writes for the same options. Unless you name a
+/// store, the records are kept in an SQLite file for this upstream, below ~/.local/state/idempotency
+/// or XDG_STATE_HOME.
 ///
 /// If you pass neither --scope nor --config, the command uses the idempotency.yaml that `init`
 /// wrote into the current folder. An option on the command line overrides the same option under
@@ -104,7 +109,7 @@ fn options(
     reporter: &TerminalReporter,
 ) -> Result<Options, Failure> {
     args.own_envoy.refuse_any()?;
-    let given = Given {
+    let mut given = Given {
         proxy: args.proxy.clone(),
         store: args.store.clone(),
         handling: args.rules.handling.clone(),
@@ -112,12 +117,18 @@ fn options(
     let config_path = settings.as_ref().map(|file| PathBuf::from(&file.name));
     let file = match settings {
         Some(file) => ConfigFile::parse(file, None)?,
-        None => generated_configuration(args)?,
+        None => {
+            given = given.with_generated_defaults();
+            generated_configuration(args)?
+        }
     };
+    default_store::add(&mut given, &file)?;
     let settings = Settings::resolve(&given, file.run.as_ref(), Client::Envoy)?;
-    let proxy = settings
+    let mut proxy = settings
         .check_proxy()
         .map_err(|error| settings.locate(&error, &file))?;
+    // The fingerprints in the records of flags are those of normalized paths.
+    proxy.normalizes_paths |= config_path.is_none();
 
     for warning in &settings.warnings {
         reporter.event(Event::Warning(&warning.to_string()));
@@ -170,8 +181,9 @@ fn generated_configuration(args: &Args) -> Result<ConfigFile, Failure> {
     let scope = args.rules.scope.as_ref().ok_or_else(missing_scope)?;
     args.rules.check_scope(args.proxy.jwks.is_some())?;
 
+    let memory = Memory::plain(Size::sustaining(RATE, RECORD_TTL));
     let preamble = Preamble {
-        memory: Some(Memory::plain(Size::sustaining(RATE, RECORD_TTL))),
+        memory: args.store.is_embedded().then_some(memory),
         ..Preamble::default()
     };
     let file = File {

@@ -54,7 +54,6 @@ impl Folder {
         }
         process::run(&mut init);
 
-        folder.edit_settings("mode: shadow", "mode: enforce")?;
         if let Some(port) = &folder.store_service_port {
             folder.edit_settings("127.0.0.1:9000", &port.addr().to_string())?;
         }

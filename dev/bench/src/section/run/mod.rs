@@ -83,7 +83,14 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         .transpose()?;
     let databases = new_databases();
     let durable = [on("sqlite", &databases[0])?, on("postgres", &databases[1])?];
-    let memory = Instance::start(bench, "memory", &command, &Rule::Default, &[], None)?;
+    let memory = Instance::start(
+        bench,
+        "memory",
+        &command,
+        &Rule::Default,
+        &["--store", "embedded"],
+        None,
+    )?;
     let instances: Vec<&Instance> = [&redis, &memory]
         .into_iter()
         .chain(old.iter().map(|(instance, _)| instance))

@@ -84,7 +84,15 @@ fn after_into(bench: &Bench, old: Option<&Path>, new: &Path) -> Fallible<Value> 
 fn under_run(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
     let instances = [
         Instance::start(bench, "old", old, &Rule::Default, &[], None)?,
-        Instance::start(bench, "new", new, &Rule::Default, &[], None)?,
+        // The old release has this store without a flag.
+        Instance::start(
+            bench,
+            "new",
+            new,
+            &Rule::Default,
+            &["--store", "embedded"],
+            None,
+        )?,
     ];
     // The command's own time doesn't count, because `make compat` builds a release without
     // optimization.

@@ -12,8 +12,8 @@ use idempotency_insert::Survey;
 use idempotency_manifest::File;
 
 use self::store::Demand;
-use super::Args;
 use super::recipe::Rules;
+use super::{Args, missing_scope};
 use crate::exit::Failure;
 use crate::generated::insertion;
 use crate::output::Output;
@@ -45,12 +45,10 @@ pub fn yaml(
         };
 
         let preamble = preamble(args, bootstrap, &survey, demand)?;
+        check_mode(args)?;
         return Ok(options.render_yaml(scope, preamble, record_ttl));
     }
 
-    if options.scope.is_none() && rules.needs_caller() {
-        return Err(missing_scope());
-    }
     if let Some(record_ttl) = args.record_ttl {
         rules.set_record_ttl(record_ttl)?;
     }
@@ -100,14 +98,21 @@ fn preamble(
     preamble.envoy = section::files(args, bootstrap);
     preamble.envoy.extend(of_store);
     preamble.envoy.extend(section::admin(survey));
+    preamble.is_shadow = args.is_shadow();
+    preamble.has_several_listeners = args.listener.len() > 1;
     Ok(preamble)
 }
 
-fn missing_scope() -> Failure {
-    Failure::usage(
-        "--envoy needs --scope, which tells the filter how to recognize the caller. Pass jwt:CLAIM, header:NAME, \
-         cookie:NAME, authorization or shared. See docs/guides/payments.md#tell-callers-apart",
-    )
+/// A gateway usually serves more than payments, so a rule for all its paths needs a decision.
+fn check_mode(args: &Args) -> Result<(), Failure> {
+    if args.mode.is_none() && args.rules.path.is_empty() {
+        return Err(Failure::usage(
+            "without --path, every POST and PATCH that has no Idempotency-Key would get 400, even a login\n  -> pass --path \
+             with the prefix of your payments, such as /payments. To cover all paths, pass --mode shadow to watch the \
+             traffic first, or --mode enforce",
+        ));
+    }
+    Ok(())
 }
 
 fn check_timeout(args: &Args, is_inline: bool) -> Result<(), Failure> {
