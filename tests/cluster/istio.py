@@ -124,7 +124,7 @@ class Istio(Stale):
         self.check_removal(f"PROXIES={self.proxies}\n" + self.guide("restart"))
 
     def check_update_with_old_pods(self, values, pods):
-        """The chart changes while the pods load the module of 0.7.0. The arguments name blocks of the guide."""
+        """The chart changes while the pods load the module of 0.11.0. The arguments name blocks of the guide."""
         settings = self.settings
         new_pods = "".join(self.guide(name) for name in [*pods, self.patch_block])
         old_pods = new_pods.replace(f"{settings.registry}/", f"{settings.registry}/released/")

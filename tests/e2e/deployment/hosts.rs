@@ -201,25 +201,18 @@ async fn assert_a_new_vm_ends_all_executions(ecds: &Ecds) {
     ecds.assert_is_reset(of_active).await;
 }
 
-/// A bootstrap as a release shipped it, in front of this service. `configurations.txt` has each
-/// file below a line `======== PATH`.
-fn released(version: &str, path: &str, service: &FakeService) -> Value {
-    let all = files::read(format!(
-        "tests/system/released/{version}/configurations.txt"
-    ));
+/// The release's file lists the host calls that the module may use, and today's needs no others.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_released_capabilities_are_enough() {
+    // The fixture has each file below a line `======== PATH`.
+    let all = files::read("tests/system/released/0.11.0/configurations.txt");
     let text = all
         .split("\n======== ")
-        .find_map(|file| file.strip_prefix(path)?.strip_prefix('\n'));
-    let mut bootstrap = merge::parse_yaml(text.expect(path));
-    move_cluster(&mut bootstrap, "payments", service.addr());
-    bootstrap
-}
-
-/// That release's file lists the host calls that the module may use, and today's needs no others.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_capabilities_of_version_0_2_are_enough() {
+        .find_map(|file| file.strip_prefix("envoy/least-privilege.yaml\n"));
+    let mut bootstrap = merge::parse_yaml(text.unwrap());
     let service = FakeService::start().await;
-    let bootstrap = released("0.2.0", "envoy/least-privilege.yaml", &service);
+    move_cluster(&mut bootstrap, "payments", service.addr());
+
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     assert_runs_once(&envoy, &service, "/pay").await;
     envoy.assert_sound().await;
@@ -227,7 +220,8 @@ async fn the_capabilities_of_version_0_2_are_enough() {
 
 /// The file for Redis of version 0.1.0, with a route `/link` that leads straight to its link.
 fn with_link_of_0_1(service: &FakeService, redis: &Redis) -> Value {
-    let mut bootstrap = released("0.1.0", "envoy/redis.yaml", service);
+    let mut bootstrap = merge::parse_yaml(include_str!("old-link.yaml"));
+    move_cluster(&mut bootstrap, "payments", service.addr());
     move_cluster(&mut bootstrap, "redis", redis.addr());
     // The link's socket gets a name that no other test uses.
     replace_text(

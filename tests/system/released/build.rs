@@ -1,17 +1,21 @@
 //! The module and the shipped files of a release or of today, and an Envoy that runs them.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::cli::Cli;
 use testkit::files::project;
-use testkit::{
-    Envoy, FakeService, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text, unique_key,
-};
+use testkit::{Envoy, FakeService, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text};
 
-pub const VERSIONS: [&str; 10] = [
+/// The releases whose stored data must open.
+pub const VERSIONS: [&str; 11] = [
     "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0",
+    "0.11.0",
 ];
+/// The only release whose interface is pinned, and the only one that is built.
+pub const NEWEST: &str = VERSIONS[VERSIONS.len() - 1];
 /// The values of the environment variables that [`sealing`] names.
 pub const SECRETS: [(&str, &str); 2] = [
     (
@@ -32,10 +36,25 @@ pub enum Build {
 }
 
 /// A file that `scripts/build-releases.sh` has built.
-pub fn legacy_file(version: &str, file: &str) -> PathBuf {
+pub fn built_file(version: &str, file: &str) -> PathBuf {
     let path = project(format!("target/released/{version}/{file}"));
     path.canonicalize()
         .unwrap_or_else(|error| panic!("{path:?}: {error}: run scripts/build-releases.sh"))
+}
+
+/// A build's command in `folder`. `line` has its arguments, quoted as in a shell.
+pub fn prepared(build: Build, folder: &Path, line: &str) -> Command {
+    let program = match build {
+        Build::Today => PathBuf::from(Cli::path()),
+        Build::Released(version) => built_file(version, "idempotency"),
+    };
+    let mut command = Command::new(program);
+    command
+        .args(shlex::split(line).unwrap())
+        .current_dir(folder)
+        .env_clear()
+        .envs(SECRETS);
+    command
 }
 
 /// Adds encryption to a plugin configuration.
@@ -70,14 +89,14 @@ impl Build {
     pub fn source(self) -> PathBuf {
         match self {
             Self::Today => project(""),
-            Self::Released(version) => legacy_file(version, "source"),
+            Self::Released(version) => built_file(version, "source"),
         }
     }
 
     pub fn module(self) -> PathBuf {
         match self {
             Self::Today => Wasm::Dist.path(),
-            Self::Released(version) => legacy_file(version, "idempotency.wasm"),
+            Self::Released(version) => built_file(version, "idempotency.wasm"),
         }
     }
 
@@ -137,12 +156,7 @@ pub async fn start_linked(
     pace: Pace,
     redis: SocketAddr,
 ) -> Envoy {
-    const OLD_SOCKET: &str = "@idempotency-redis";
     move_cluster(&mut bootstrap, "redis", redis);
-    // Old files reach the link through a socket with a fixed name, which two Envoys can't share.
-    if bootstrap.to_string().contains(OLD_SOCKET) {
-        replace_text(&mut bootstrap, OLD_SOCKET, &format!("@{}", unique_key()));
-    }
 
     // The listener "ingress" has the filter first. Another one is the link, which has the timeout.
     for listener in bootstrap["static_resources"]["listeners"]

@@ -1,12 +1,10 @@
 //! The chart has each released value, with its default. `make test-mesh` also renders
 //! `chart-values.txt`.
-//!
-//! The chart exists since 0.3.0, which is `VERSIONS[2]`.
 
 use serde_json::Value;
 use testkit::{deep_merge, documents_of};
 
-use crate::build::{Build, VERSIONS};
+use crate::build::{Build, NEWEST};
 use crate::fixture::{Facts, assert_kept, fixture};
 
 /// A file of the build's chart, parsed.
@@ -49,13 +47,7 @@ async fn the_chart_has_every_released_value_with_its_default() {
         add_defaults("", &values(build, "values.yaml"), &mut facts);
         facts
     };
-    for version in &VERSIONS[2..] {
-        let fact_count = assert_kept(version, "chart", &[], observe).await;
-        assert!(
-            fact_count > 50,
-            "the recording of {version} is nearly empty"
-        );
-    }
+    assert!(assert_kept(NEWEST, "chart", observe).await > 50);
 }
 
 #[tokio::test]
@@ -72,12 +64,10 @@ async fn the_chart_has_an_example_for_every_released_target() {
             .map(|target| format!("{target} {}\n", with_example(build, target)))
             .collect()
     };
-    for version in &VERSIONS[2..] {
-        let legacy = fixture(version, "chart-values", record).await;
-        // Istio's gateway, sidecar and waypoint, and Envoy Gateway.
-        assert_eq!(legacy.lines().count(), 4);
-        for (target, _) in legacy.lines().map(|line| line.split_once(' ').unwrap()) {
-            assert_eq!(with_example(Build::Today, target)["target"], target);
-        }
+    let released = fixture(NEWEST, "chart-values", record).await;
+    // Istio's gateway, sidecar and waypoint, and Envoy Gateway.
+    assert_eq!(released.lines().count(), 4);
+    for (target, _) in released.lines().map(|line| line.split_once(' ').unwrap()) {
+        assert_eq!(with_example(Build::Today, target)["target"], target);
     }
 }

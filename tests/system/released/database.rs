@@ -1,13 +1,13 @@
 //! A released module and today's share SQLite or PostgreSQL behind today's store service.
 //!
-//! `ON_A_DATABASE` has the releases from 0.3.0 on in compat.rs, and only today's build in main.rs.
+//! `PEER` is the newest release in compat.rs, and today's build in main.rs.
 
 use idempotency_sql_store::{Location, Purpose};
 use serde_json::json;
 use testkit::store_service::{CLUSTER, on_service, service_cluster};
 use testkit::*;
 
-use crate::ON_A_DATABASE;
+use crate::PEER;
 use crate::build::{Build, SECRETS, sealing};
 
 const H1: Protocol = Protocol::Http1;
@@ -44,10 +44,10 @@ async fn envoy(
         .await
 }
 
-async fn assert_each_key_runs_once(build: Build, store: &str) {
+async fn assert_each_key_runs_once(store: &str) {
     let (service, fake_service) = tokio::join!(serve(store), FakeService::start());
     let (one, other) = tokio::join!(
-        envoy(build, "compact", &service, &fake_service),
+        envoy(PEER, "compact", &service, &fake_service),
         envoy(Build::Today, "hash", &service, &fake_service)
     );
     fake_service
@@ -124,32 +124,27 @@ async fn assert_has_shares(envoy: &Envoy, fake_service: &FakeService) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sealed_and_large_responses_races_and_quotas_work_on_a_file() {
-    for build in ON_A_DATABASE {
-        let folder = tempfile::tempdir().unwrap();
-        // The file is made a store first, as `run` would make it.
-        let file = Location::parse("records.db", folder.path()).unwrap();
-        file.serve(Purpose::Run, None)
-            .unwrap()
-            .engine
-            .close(PATIENCE);
-        assert_each_key_runs_once(build, &file.to_string()).await;
-    }
+    let folder = tempfile::tempdir().unwrap();
+    // The file is made a store first, as `run` would make it.
+    let file = Location::parse("records.db", folder.path()).unwrap();
+    file.serve(Purpose::Run, None)
+        .unwrap()
+        .engine
+        .close(PATIENCE);
+    assert_each_key_runs_once(&file.to_string()).await;
 }
 
 mod postgres {
     use testkit::{FakeService, PATIENCE, Postgres, StoreService, assert_runs_once};
 
-    /// The reply with the size also says whether commits are synchronous, which no module up to
-    /// 0.10.0 expects.
     #[tokio::test(flavor = "multi_thread")]
     async fn the_newest_module_shows_the_size_of_the_store() {
-        let build = *crate::ON_A_DATABASE.last().unwrap();
         let server = Postgres::start();
         let mut command = StoreService::command_on(&server.url());
         command.arg("--store-limit=64MiB");
         let service = StoreService::ready(command).await;
         let fake_service = FakeService::start().await;
-        let envoy = super::envoy(build, "compact", &service, &fake_service).await;
+        let envoy = super::envoy(crate::PEER, "compact", &service, &fake_service).await;
 
         assert_runs_once(&envoy, &fake_service, "/pay").await;
 
@@ -161,9 +156,7 @@ mod postgres {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn sealed_and_large_responses_races_and_quotas_work() {
-        for build in crate::ON_A_DATABASE {
-            let server = Postgres::start();
-            super::assert_each_key_runs_once(build, &server.url()).await;
-        }
+        let server = Postgres::start();
+        super::assert_each_key_runs_once(&server.url()).await;
     }
 }

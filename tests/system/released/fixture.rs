@@ -1,6 +1,6 @@
 //! Records fixtures with a release, and compares today's behaviour with them.
 //!
-//! Each fixture is a file in a release's folder, such as `0.5.0/flags.txt`. It is recorded once
+//! Each fixture is a file in a release's folder, such as `0.11.0/flags.txt`. It is recorded once
 //! with the built release, and committed, so the usual tests need no old build.
 
 use std::collections::BTreeSet;
@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
-use testkit::cli::Cli;
 use testkit::files::{project, read};
 
-use crate::build::{Build, SECRETS, VERSIONS, legacy_file};
+use crate::build::{Build, VERSIONS, built_file, prepared};
+use crate::changes::assert_intended;
 
 /// Statements about a build, one a line. Today's build may have more of them than a release.
 pub type Facts = BTreeSet<String>;
@@ -60,14 +60,11 @@ pub async fn fixture(
     )
 }
 
-/// Asserts that each fact that `observe` found in a release holds today. Returns their number.
-///
-/// `changed` has the beginnings of those facts of 0.1.0 that 0.2.0 changed. CHANGELOG.md has an
-/// update step for each.
+/// Asserts that each fact that `observe` found in a release holds today, unless `changes.rs` names
+/// it. Returns their number.
 pub async fn assert_kept(
     version: &'static str,
     name: &str,
-    changed: &[&str],
     observe: impl AsyncFn(Build) -> Facts,
 ) -> usize {
     let record = async |build| {
@@ -87,23 +84,9 @@ pub async fn assert_kept(
         Some(member) => today.iter().any(|own| own.starts_with(member)),
         None => today.contains(fact),
     };
-    let mut lost: Vec<&str> = recorded.lines().filter(|fact| !holds(fact)).collect();
+    let lost: Vec<&str> = recorded.lines().filter(|fact| !holds(fact)).collect();
+    assert_intended(version, name, &lost);
 
-    // Each excused change must really have happened, so that the list has no needless entry.
-    for beginning in changed.iter().filter(|_| version == "0.1.0") {
-        let before = lost.len();
-        lost.retain(|fact| !fact.starts_with(beginning));
-        assert!(
-            lost.len() < before,
-            "{name}: {beginning:?} has not changed since {version}"
-        );
-    }
-
-    assert!(
-        lost.is_empty(),
-        "{name}: these facts of {version} don't hold:\n{}",
-        lost.join("\n")
-    );
     recorded.lines().count()
 }
 
@@ -158,21 +141,6 @@ impl Output {
     }
 }
 
-/// A build's command in `folder`. `line` has its arguments, quoted as in a shell.
-pub fn prepared(build: Build, folder: &Path, line: &str) -> Command {
-    let program = match build {
-        Build::Today => PathBuf::from(Cli::path()),
-        Build::Released(version) => legacy_file(version, "idempotency"),
-    };
-    let mut command = Command::new(program);
-    command
-        .args(shlex::split(line).unwrap())
-        .current_dir(folder)
-        .env_clear()
-        .envs(SECRETS);
-    command
-}
-
 /// Runs a [`prepared`] command to its end.
 pub fn command(build: Build, folder: &Path, line: &str) -> Output {
     let output = prepared(build, folder, line)
@@ -198,14 +166,12 @@ pub fn report_of(version: &str, file: &str) -> String {
     std::fs::write(folder.path().join("main.rs"), main).unwrap();
 
     let mut rustc = Command::new("rustc");
-    rustc.current_dir(folder.path()).args([
-        "--edition=2024",
-        "main.rs",
-        &format!("--cfg=release={version:?}"),
-    ]);
+    rustc
+        .current_dir(folder.path())
+        .args(["--edition=2024", "main.rs"]);
     rustc.arg(format!(
         "--extern=idempotency={}",
-        legacy_file(version, "libidempotency.rlib").display()
+        built_file(version, "libidempotency.rlib").display()
     ));
     let dependencies = project("target/released/build/debug/deps");
     testkit::process::run(rustc.arg(format!("-Ldependency={}", dependencies.display())));

@@ -1,13 +1,11 @@
 //! A released Envoy and today's share one Redis. Each in turn runs the request, and the other gets
 //! the retries.
-//!
-//! Encryption exists since 0.2.0, and the compact record format since 0.3.0.
 
 use serde_json::{Value, json};
 use testkit::*;
 
-use crate::BEFORE_0_3_0;
-use crate::build::{Build, VERSIONS, compact, sealing};
+use crate::PEER;
+use crate::build::{Build, compact, labelled, sealing, start_linked, with_http2};
 
 const H1: Protocol = Protocol::Http1;
 
@@ -19,11 +17,10 @@ struct Fleet {
 }
 
 impl Fleet {
-    async fn start(version: &'static str, plugin: &Value, pace: Pace) -> Self {
-        println!("with version {version}");
+    async fn start(plugin: &Value, pace: Pace) -> Self {
         let (redis, service) = (Redis::start().await, FakeService::start().await);
         let start = |build: Build| build.envoy(plugin, pace, redis.addr(), &service);
-        let envoys = tokio::join!(start(Build::Released(version)), start(Build::Today)).into();
+        let envoys = tokio::join!(start(PEER), start(Build::Today)).into();
         Self {
             redis,
             service,
@@ -91,8 +88,8 @@ async fn pay_while_retrying(fleet: &Fleet, first: &Envoy, other: &Envoy, body: &
 }
 
 /// Runs ten payments at once in each direction, with a small and with a large response.
-async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
-    let fleet = Fleet::start(version, plugin, Pace::PATIENT).await;
+async fn assert_each_replays_the_other(plugin: &Value) {
+    let fleet = Fleet::start(plugin, Pace::PATIENT).await;
     for size in [200, 200_000] {
         // The pattern repeats after 251 bytes, a prime, so that parts in the wrong order would
         // show.
@@ -106,48 +103,108 @@ async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_version_replays_the_responses_of_the_other() {
-    for version in VERSIONS {
-        assert_each_replays_the_other(version, &default_plugin()).await;
+    for plugin in [default_plugin(), sealing(labelled(default_plugin()))] {
+        assert_each_replays_the_other(&plugin).await;
+        assert_each_replays_the_other(&compact(plugin)).await;
     }
-    assert_each_replays_the_other("0.2.0", &sealing(default_plugin())).await;
-    // Compact records exist since 0.3.0.
-    for version in &VERSIONS[2..] {
-        assert_each_replays_the_other(version, &compact(default_plugin())).await;
-        assert_each_replays_the_other(version, &compact(sealing(default_plugin()))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_version_replays_the_trailers_of_the_other() {
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    service.respond(
+        "/pay",
+        Reply::status(201).chunk("paid").trailer("x-sum", "7"),
+    );
+    let plugin = sealing(default_plugin());
+    let start = |build| {
+        start_linked(
+            with_http2(build, &service),
+            &plugin,
+            Pace::PATIENT,
+            redis.addr(),
+        )
+    };
+    let (released, today) = tokio::join!(start(PEER), start(Build::Today));
+
+    for (first, other) in [(&released, &today), (&today, &released)] {
+        let (key, request) = new_payment("/pay");
+        assert_eq!(ask(first, Protocol::Http2, &request).await.status, 201);
+
+        let (replay, _) = ask_until_decided(other, Protocol::Http2, &request).await;
+        assert_eq!(
+            (replay.trailer("x-sum"), service.executions_of(&key)),
+            (Some("7"), 1)
+        );
+    }
+}
+
+/// A request that is claimed before the format changes keeps its record.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_the_record_format_runs_nothing_twice() {
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    let released = PEER
+        .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &service)
+        .await;
+    let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
+    let builder = Envoy::builder()
+        .native(false)
+        .drain_time_s(30)
+        .service_addr(service.addr())
+        .plugin(plugin.clone());
+    let mut today = linked(builder, redis.addr(), Pace::PATIENT).start().await;
+
+    for format in ["compact", "hash"] {
+        let running = HeldRequest::start(&today, &service, H1, "/pay").await;
+        plugin["store"]["redis"]["format"] = json!(format);
+        today.reload_listener(plugin.clone()).await.unwrap();
+        for envoy in [&released, &today] {
+            assert_eq!(
+                ask(envoy, H1, &running.request).await.kind(),
+                refusal(409, "in-flight")
+            );
+        }
+
+        let (key, request, response) = running.finish().await;
+        for envoy in [&released, &today] {
+            let (retry, _) = ask_until_decided(envoy, H1, &request).await;
+            assert_eq!(
+                (retry.replays(&response), service.executions_of(&key)),
+                (true, 1)
+            );
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicates_that_race_on_both_versions_run_once() {
-    for version in VERSIONS {
-        let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
-        fleet
-            .service
-            .respond("/fail", Reply::status(500))
-            .respond("/reset", Reply::hang_up());
+    let fleet = Fleet::start(&default_plugin(), Pace::PATIENT).await;
+    fleet
+        .service
+        .respond("/fail", Reply::status(500))
+        .respond("/reset", Reply::hang_up());
 
-        // Eight duplicates at once, ten times for each path. After a failure, retries get 424.
-        for (path, status) in [("/pay", 200), ("/fail", 424), ("/reset", 424)].repeat(10) {
-            let (key, request) = new_payment(path);
-            all_at_once(
-                fleet
-                    .envoys
-                    .iter()
-                    .cycle()
-                    .take(8)
-                    .map(|envoy| ask(envoy, H1, &request)),
-            )
-            .await;
+    // Eight duplicates at once, ten times for each path. After a failure, retries get 424.
+    for (path, status) in [("/pay", 200), ("/fail", 424), ("/reset", 424)].repeat(10) {
+        let (key, request) = new_payment(path);
+        all_at_once(
+            fleet
+                .envoys
+                .iter()
+                .cycle()
+                .take(8)
+                .map(|envoy| ask(envoy, H1, &request)),
+        )
+        .await;
 
-            for envoy in &fleet.envoys {
-                assert_eq!(
-                    ask_until_decided(envoy, H1, &request).await.0.status,
-                    status,
-                    "{path}"
-                );
-            }
-            assert_eq!(fleet.service.executions_of(&key), 1, "{path}");
+        for envoy in &fleet.envoys {
+            assert_eq!(
+                ask_until_decided(envoy, H1, &request).await.0.status,
+                status,
+                "{path}"
+            );
         }
+        assert_eq!(fleet.service.executions_of(&key), 1, "{path}");
     }
 }
 
@@ -157,15 +214,12 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
     let plugin = json!({"rules": [rule("retain"), rule("takeover")]});
 
     // The released Envoy (0) crashes, and then today's (1).
-    for (version, crashing) in VERSIONS
-        .into_iter()
-        .flat_map(|version| [(version, 0), (version, 1)])
-    {
+    for crashing in [0, 1] {
         let Fleet {
             redis: _redis,
             service,
             mut envoys,
-        } = Fleet::start(version, &plugin, Pace::STEADY).await;
+        } = Fleet::start(&plugin, Pace::STEADY).await;
         let retained = HeldRequest::start(&envoys[crashing], &service, H1, "/retain").await;
         let taken = HeldRequest::start(&envoys[crashing], &service, H1, "/takeover").await;
 
@@ -212,62 +266,54 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
 
 /// This record is what an Envoy leaves when it crashes between the parts of a large response.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
-    for version in BEFORE_0_3_0 {
-        // The response of 1,000 bytes is above this limit, so the completed record has no body.
-        let fleet = Fleet::start(
-            version,
-            &plugin_with(json!({"max_response_body_bytes": 100})),
-            Pace::PATIENT,
-        )
-        .await;
-        let [legacy, today] = &fleet.envoys;
+async fn both_versions_refuse_retries_of_a_record_whose_response_is_pending() {
+    // The response of 1,000 bytes is above this limit, so the completed record has no body.
+    let fleet = Fleet::start(
+        &plugin_with(json!({"max_response_body_bytes": 100})),
+        Pace::PATIENT,
+    )
+    .await;
+    let [released, today] = &fleet.envoys;
+    fleet
+        .service
+        .respond("/pay", Reply::status(201).chunk(vec![b'x'; 1000]));
+
+    let (key, request) = new_payment("/pay");
+    assert_eq!(ask(today, H1, &request).await.status, 201);
+    today.settled().await;
+
+    // `response_until` is the deadline for the parts, in milliseconds since 1970. It is far in
+    // the future, and then long past.
+    for until in ["99999999999999", "1"] {
         fleet
-            .service
-            .respond("/pay", Reply::status(201).chunk(vec![b'x'; 1000]));
-
-        let (key, request) = new_payment("/pay");
-        assert_eq!(ask(today, H1, &request).await.status, 201);
-        today.settled().await;
-
-        // `response_until` is the deadline for the parts, in milliseconds since 1970. It is far in
-        // the future, and then long past.
-        for until in ["99999999999999", "1"] {
-            fleet
-                .set(&["response_until", until, "part:0", "xx", "part:1", "xx"])
-                .await;
-            assert_eq!(
-                ask(legacy, H1, &request).await.kind(),
-                refusal(409, "response-not-kept")
-            );
-            assert_eq!(ask(today, H1, &request).await.status, 409);
-        }
-
-        assert_eq!(fleet.service.executions_of(&key), 1);
+            .set(&["response_until", until, "part:0", "xx", "part:1", "xx"])
+            .await;
+        assert_eq!(ask(released, H1, &request).await.status, 409);
+        assert_eq!(ask(today, H1, &request).await.status, 409);
     }
+
+    assert_eq!(fleet.service.executions_of(&key), 1);
 }
 
 /// After an outage of Redis, today's module gives an owner a grace period beyond its lease, and
 /// stores it in two fields of the record. A release must still read and complete that record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
-    for version in VERSIONS {
-        let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
-        let [legacy, _] = &fleet.envoys;
-        let running = HeldRequest::start(legacy, &fleet.service, H1, "/pay").await;
+    let fleet = Fleet::start(&default_plugin(), Pace::PATIENT).await;
+    let [released, _] = &fleet.envoys;
+    let running = HeldRequest::start(released, &fleet.service, H1, "/pay").await;
 
-        fleet
-            .set(&["grace_lease", "1", "grace_until", "99999999999999"])
-            .await;
+    fleet
+        .set(&["grace_lease", "1", "grace_until", "99999999999999"])
+        .await;
 
-        assert_eq!(
-            ask(legacy, H1, &running.request).await.kind(),
-            refusal(409, "in-flight")
-        );
+    assert_eq!(
+        ask(released, H1, &running.request).await.kind(),
+        refusal(409, "in-flight")
+    );
 
-        let (_, request, response) = running.finish().await;
-        for envoy in &fleet.envoys {
-            assert_replayed(envoy, &fleet.service, H1, &request, &response).await;
-        }
+    let (_, request, response) = running.finish().await;
+    for envoy in &fleet.envoys {
+        assert_replayed(envoy, &fleet.service, H1, &request, &response).await;
     }
 }

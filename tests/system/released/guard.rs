@@ -1,4 +1,4 @@
-//! The module of 0.5.0 runs in a file with today's retry guard, as during a rollout.
+//! The released module runs in a file with today's retry guard, as during a rollout.
 
 use std::process::Command;
 
@@ -8,10 +8,10 @@ use testkit::merge::parse_yaml;
 use testkit::retrying_shop::{Guards, Module, RetryingShop};
 use testkit::scratch::Scratch;
 
-use crate::build::Build;
+use crate::PEER;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
+async fn no_retry_runs_a_payment_twice_with_the_released_module() {
     for guards in [
         Guards::Both,
         Guards::BothWithTrust,
@@ -33,7 +33,7 @@ async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
                 "envoy.json",
                 "--module",
             ])
-            .arg(Build::Released("0.5.0").module())
+            .arg(PEER.module())
             .current_dir(scratch.path())
             .output()
             .unwrap();
@@ -49,6 +49,6 @@ async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
             .workers(1)
             .start()
             .await;
-        shop.assert_all(&envoy, Module::BeforeGuard).await;
+        shop.assert_all(&envoy, Module::Today).await;
     }
 }

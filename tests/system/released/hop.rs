@@ -1,4 +1,4 @@
-//! The module of 0.5.0 with today's execution listener, as during a rollout.
+//! The released module with today's execution listener, as during a rollout.
 //!
 //! Each case of `testkit::unusual` is sent while another caller's payment is running. It must
 //! neither harm that payment nor run twice.
@@ -6,12 +6,12 @@
 use testkit::unusual::{Cases, Service, assert_harmless, relax_listener, widen_shipped_rules};
 use testkit::{Envoy, Protocol, replace_text, shipped};
 
-use crate::build::Build;
+use crate::PEER;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_unusual_request_or_response_harms_another_payment() {
     let service = Service::start(Protocol::Http1).await;
-    let module = Build::Released("0.5.0").module();
+    let module = PEER.module();
     let mut bootstrap = shipped("envoy/detached.yaml", &[("payments", &[service.addr()])]);
     replace_text(
         &mut bootstrap,

@@ -1,16 +1,16 @@
-//! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the
-//! releases.
+//! Store keys and fingerprints are those of every release. Flags, defaults, JSON output, metrics,
+//! paths and the library are those of the newest.
 //!
 //! Each test's `observe` describes a build as facts, one line of text each. Each fact that was
-//! recorded from a release must still hold today, except the listed changes since 0.1.0. The lower
-//! bounds on the number of facts catch an incomplete fixture.
+//! recorded from a release must still hold today, unless `changes.rs` names it. The lower bounds on
+//! the number of facts catch an incomplete fixture.
 
 use serde_json::{Value, json};
 use testkit::cli::listed_subcommands;
 use testkit::files::{files, make_targets, project, read};
 use testkit::{FakeService, Pace, Redis, deep_merge, default_plugin, first_payment};
 
-use crate::build::{Build, VERSIONS};
+use crate::build::{Build, NEWEST, VERSIONS};
 use crate::fixture::{Facts, assert_kept, command, fixture, report_of};
 
 /// A plugin configuration on Redis whose one rule has these settings.
@@ -68,11 +68,10 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
     let observe = async |build| keys_and_fingerprints(build, &cases);
 
     // Version 0.1.0 accepts only some of the cases, but at least 40.
-    let changed = ["host with a final dot: fingerprint"];
-    assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
+    assert!(assert_kept("0.1.0", "requests", &observe).await >= 2 * 40);
     for version in &VERSIONS[1..] {
         assert_eq!(
-            assert_kept(version, "requests", &[], &observe).await,
+            assert_kept(version, "requests", &observe).await,
             2 * cases.len()
         );
     }
@@ -85,7 +84,7 @@ async fn keys_with_spaces_and_large_objects_are_stored_as_by_the_releases() {
 
     for version in &VERSIONS[2..] {
         assert_eq!(
-            assert_kept(version, "unusual-requests", &[], &observe).await,
+            assert_kept(version, "unusual-requests", &observe).await,
             2 * cases.len()
         );
     }
@@ -167,9 +166,37 @@ async fn the_command_has_every_released_flag() {
         facts
     };
 
-    for version in VERSIONS {
-        assert!(assert_kept(version, "flags", &[], &observe).await > 100);
+    assert!(assert_kept(NEWEST, "flags", &observe).await > 100);
+}
+
+/// Adds a fact for each default in the schema of the setting at `path`.
+fn add_defaults(path: &str, schema: &Value, facts: &mut Facts) {
+    if let Some(default) = schema.get("default") {
+        facts.insert(format!("{path} is {default}"));
     }
+
+    for (name, member) in schema["properties"].as_object().into_iter().flatten() {
+        // `defaults` repeats the settings of a rule, and a name in camel case repeats another.
+        if name != "defaults" && !name.contains(char::is_uppercase) {
+            add_defaults(&format!("{path}.{name}"), member, facts);
+        }
+    }
+
+    if let Some(item) = schema.get("items") {
+        add_defaults(&format!("{path}[]"), item, facts);
+    }
+}
+
+#[tokio::test]
+async fn the_settings_have_their_released_defaults() {
+    let observe = async |build| {
+        let schema = command(build, &project(""), "schema").values().remove(0);
+        let mut facts = Facts::new();
+        add_defaults("", &schema, &mut facts);
+        facts
+    };
+
+    assert!(assert_kept(NEWEST, "defaults", observe).await > 100);
 }
 
 #[tokio::test]
@@ -211,9 +238,7 @@ async fn the_command_prints_the_released_members_about_configurations() {
         facts
     };
 
-    for version in VERSIONS {
-        assert!(assert_kept(version, "output", &[], &observe).await > 100);
-    }
+    assert!(assert_kept(NEWEST, "output", &observe).await > 100);
 }
 
 #[test]
@@ -253,26 +278,17 @@ async fn the_filter_has_every_released_metric() {
         facts
     };
 
-    for version in VERSIONS {
-        let removed = [
-            "idempotency.near_cache.hits ",
-            "idempotency.near_cache.misses ",
-            "idempotency.batch_size ",
-        ];
-        assert!(assert_kept(version, "metrics", &removed, &observe).await > 50);
-    }
+    assert!(assert_kept(NEWEST, "metrics", &observe).await > 50);
 }
 
 #[tokio::test]
 async fn every_released_make_target_and_shipped_path_exists() {
     let observe = async |build| {
         let root = Build::source(build);
-        // Of 0.4.0 and later releases, only the targets that `make help-all` lists are stable.
-        let counts_unlisted_targets =
-            !matches!(build, Build::Released(version) if VERSIONS[3..].contains(&version));
+        // Only the targets that `make help-all` lists are stable.
         let targets = make_targets(&root)
             .into_iter()
-            .filter(|(_, is_listed)| *is_listed || counts_unlisted_targets);
+            .filter(|(_, is_listed)| *is_listed);
         let mut facts: Facts = targets
             .map(|(target, _)| format!("make {target}"))
             .collect();
@@ -292,20 +308,16 @@ async fn every_released_make_target_and_shipped_path_exists() {
         facts
     };
 
-    for version in VERSIONS {
-        // `make simulate` of 0.1.0 is gone.
-        assert!(assert_kept(version, "project", &["make simulate"], &observe).await > 40);
-    }
+    assert!(assert_kept(NEWEST, "project", &observe).await > 40);
 }
 
-/// program.rs uses the library's stable paths, which exist since 0.2.0.
+/// program.rs uses the library's stable paths.
 #[tokio::test]
 async fn a_program_against_the_library_prints_what_it_printed_with_the_release() {
-    for version in &VERSIONS[1..] {
-        let printed = fixture(version, "program", async |_| {
-            report_of(version, "program.rs")
-        })
-        .await;
-        assert_eq!(crate::program::report(), printed, "{version}");
-    }
+    let record = async |_| report_of(NEWEST, "program.rs");
+
+    assert_eq!(
+        crate::program::report(),
+        fixture(NEWEST, "program", record).await
+    );
 }

@@ -1,9 +1,9 @@
-//! The file that a released `envoy-snippet --into` made of a user's bootstrap is still valid, and
+//! The file that the newest release's `envoy-snippet --into` made of a user's bootstrap is still valid, and
 //! today's module runs in it.
 //!
-//! The folder of each release from 0.5.0 on, which is `VERSIONS[4]`, has the user's bootstrap, the
-//! rules, and the recorded output `into.yaml`. The bootstrap's routes lead to the cluster `shop`,
-//! and retry a 5xx twice. The records are in the embedded store.
+//! The release's folder has the user's bootstrap, the rules, and the recorded output `into.yaml`.
+//! The bootstrap's routes lead to the cluster `shop`, and retry a 5xx twice. The records are in the
+//! embedded store.
 
 use std::path::{Path, PathBuf};
 
@@ -12,27 +12,27 @@ use testkit::files::project;
 use testkit::merge::parse_yaml;
 use testkit::*;
 
-use crate::build::{Build, VERSIONS};
+use crate::build::{Build, NEWEST};
 use crate::fixture::{command, fixture_file};
 
 const H1: Protocol = Protocol::Http1;
 /// The path by which the fixture loads the module.
 const MODULE: &str = "dist/idempotency.wasm";
 
-/// Runs `--into` on the rules and the bootstrap in a release's folder.
-fn generate(build: Build, version: &str) -> String {
-    let folder = project(format!("tests/system/released/{version}"));
+/// Runs `--into` on the rules and the bootstrap in the release's folder.
+fn generate(build: Build) -> String {
+    let folder = project(format!("tests/system/released/{NEWEST}"));
     let line = format!("envoy-snippet into-rules.yaml --into into-source.yaml --module {MODULE}");
 
     let output = command(build, &folder, &line);
-    assert_eq!(output.code, 0, "{version}: {line}");
+    assert_eq!(output.code, 0, "{line}");
     output.text
 }
 
 /// What the release printed for the rules and the bootstrap in its folder.
-async fn protected_bootstrap(version: &'static str) -> PathBuf {
-    let record = async |build| generate(build, version).into_bytes();
-    fixture_file(version, "into.yaml", record).await
+async fn protected_bootstrap() -> PathBuf {
+    let record = async |build| generate(build).into_bytes();
+    fixture_file(NEWEST, "into.yaml", record).await
 }
 
 fn assert_valid(file: &Path) {
@@ -66,46 +66,22 @@ async fn start_with_todays_module(mut bootstrap: Value, service: &FakeService) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once() {
-    for version in &VERSIONS[4..] {
-        let file = protected_bootstrap(version).await;
-        assert_valid(&file);
+    let file = protected_bootstrap().await;
+    assert_valid(&file);
 
-        let service = FakeService::start().await;
-        let envoy = start_with_todays_module(read_bootstrap(&file), &service).await;
-        assert_runs_once(&envoy, &service, "/payments").await;
+    let service = FakeService::start().await;
+    let envoy = start_with_todays_module(read_bootstrap(&file), &service).await;
+    assert_runs_once(&envoy, &service, "/payments").await;
 
-        // The user's route would try this one three times.
-        service.respond("/payments/fail", Reply::status(500));
-        let (key, failing) = new_payment("/payments/fail");
-        let first = ask(&envoy, H1, &failing).await;
-        let retry = ask(&envoy, H1, &failing).await;
-        assert_eq!(
-            (first.status, retry.status, service.executions_of(&key)),
-            (500, 424, 1),
-            "{version}"
-        );
-    }
-}
-
-/// The user's listener tells the execution listener the ID of the route that it has chosen. 0.6.0
-/// and 0.7.0 computed those IDs in other ways than today. `validate` must explain each way in one
-/// note.
-#[tokio::test]
-async fn the_route_ids_of_earlier_releases_get_a_note_and_no_warning() {
-    for (version, says) in [("0.6.0", "their positions"), ("0.7.0", "leave out")] {
-        let file = protected_bootstrap(version).await;
-        let line = format!("validate --json {file:?}");
-        let reports = command(Build::Today, &project(""), &line).values();
-        let of_routes = |list: &str| -> Vec<&Value> {
-            let all = reports[0]["files"][0][list].as_array().unwrap().iter();
-            all.filter(|finding| finding["code"] == "execute-routes")
-                .collect()
-        };
-
-        let notes = of_routes("notes");
-        assert_eq!((notes.len(), of_routes("findings").len()), (1, 0));
-        assert!(notes[0]["message"].as_str().unwrap().contains(says));
-    }
+    // The user's route would try this one three times.
+    service.respond("/payments/fail", Reply::status(500));
+    let (key, failing) = new_payment("/payments/fail");
+    let first = ask(&envoy, H1, &failing).await;
+    let retry = ask(&envoy, H1, &failing).await;
+    assert_eq!(
+        (first.status, retry.status, service.executions_of(&key)),
+        (500, 424, 1)
+    );
 }
 
 /// Replaces the embedded store of each plugin configuration with Redis, and leaves the rest as it
@@ -143,31 +119,29 @@ async fn start_on_redis(mut bootstrap: Value, redis: &Redis, service: &FakeServi
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_regenerated_bootstrap_keeps_the_store_keys_and_fingerprints() {
-    for version in &VERSIONS[4..] {
-        let redis = Redis::start().await;
-        let service = FakeService::start().await;
+    let redis = Redis::start().await;
+    let service = FakeService::start().await;
 
-        let legacy = read_bootstrap(&protected_bootstrap(version).await);
-        let regenerated = parse_yaml(&generate(Build::Today, version));
-        let (before, after) = tokio::join!(
-            start_on_redis(legacy, &redis, &service),
-            start_on_redis(regenerated, &redis, &service),
-        );
+    let released = read_bootstrap(&protected_bootstrap().await);
+    let regenerated = parse_yaml(&generate(Build::Today));
+    let (before, after) = tokio::join!(
+        start_on_redis(released, &redis, &service),
+        start_on_redis(regenerated, &redis, &service),
+    );
 
-        // The second direction is that of a rolling update, or of a rollback.
-        for (paying, replaying) in [(&before, &after), (&after, &before)] {
-            let key = unique_key();
-            let payment = Request::post("/payments/7?currency=eur")
-                .key(&key)
-                .json(&json!({"amount": 1}));
+    // The second direction is that of a rolling update, or of a rollback.
+    for (paying, replaying) in [(&before, &after), (&after, &before)] {
+        let key = unique_key();
+        let payment = Request::post("/payments/7?currency=eur")
+            .key(&key)
+            .json(&json!({"amount": 1}));
 
-            let first = ask(paying, H1, &payment).await;
-            assert!(first.ran(), "{version}: {first:?}");
-            assert_replayed(replaying, &service, H1, &payment, &first).await;
+        let first = ask(paying, H1, &payment).await;
+        assert!(first.ran(), "{first:?}");
+        assert_replayed(replaying, &service, H1, &payment, &first).await;
 
-            let other = ask(replaying, H1, &payment.body(r#"{"amount":2}"#)).await;
-            assert_eq!(other.kind(), refusal(422, "mismatch"), "{version}");
-            assert_eq!(service.executions_of(&key), 1, "{version}");
-        }
+        let other = ask(replaying, H1, &payment.body(r#"{"amount":2}"#)).await;
+        assert_eq!(other.kind(), refusal(422, "mismatch"));
+        assert_eq!(service.executions_of(&key), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! What the releases stored, accepted and printed still holds for today's code.
+//! Today's code opens what any release has stored, and keeps the interface of the newest release.
 //!
 //! The folder of each version has fixtures that its own code produced. `make released-fixtures`
 //! produces those that are missing.
@@ -14,6 +14,7 @@
 )]
 
 mod build;
+mod changes;
 mod chart;
 mod configurations;
 mod database;
@@ -28,9 +29,8 @@ mod program;
 mod records;
 mod responses;
 mod serving;
-mod shared_connection;
 mod sql_records;
 mod subcommands;
 
-/// The modules that share a database with today's.
-const ON_A_DATABASE: [build::Build; 1] = [build::Build::Today];
+/// The module that shares a database with today's.
+const PEER: build::Build = build::Build::Today;

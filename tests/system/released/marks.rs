@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use testkit::cli::Running;
 use testkit::*;
 
-use crate::build::{Build, VERSIONS, compact, labelled, sealing};
-use crate::fixture::{Facts, assert_kept, command, fixture, fixture_file, prepared};
+use crate::build::{Build, VERSIONS, compact, labelled, prepared, sealing};
+use crate::fixture::{Facts, assert_kept, command, fixture, fixture_file};
 use crate::records::{EXACT, Setup};
 use crate::{dump, serving};
 
@@ -165,7 +165,7 @@ async fn assert_marks_open(name: &str, change: fn(Value) -> Value) {
         let records = fixture(version, name, record).await;
 
         let observe = async |build| observe_in_redis(&setup, build, &records).await;
-        assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > TOO_FEW_FACTS);
+        assert!(assert_kept(version, &format!("{name}-read"), observe).await > TOO_FEW_FACTS);
     }
 }
 
@@ -217,6 +217,6 @@ async fn marked_rows_are_read_as_the_release_read_them() {
             serving::stop(&mut run.process, "run", &mut facts).await;
             facts
         };
-        assert!(assert_kept(version, "marks-sqlite-read", &[], observe).await > TOO_FEW_FACTS);
+        assert!(assert_kept(version, "marks-sqlite-read", observe).await > TOO_FEW_FACTS);
     }
 }

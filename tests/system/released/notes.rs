@@ -219,7 +219,7 @@ async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
             let store = format!("redis://{}", redis.addr());
             setup.observe_shared(build, &store).await
         };
-        assert!(assert_kept(version, "notes-read", &[], observe).await > TOO_FEW_FACTS);
+        assert!(assert_kept(version, "notes-read", observe).await > TOO_FEW_FACTS);
     }
 }
 
@@ -243,7 +243,7 @@ async fn the_configurations_in_a_file_warn_of_a_change_as_they_did_in_the_releas
             facts.extend(setup.observe_restart(build, SQLITE_FILE).await);
             facts
         };
-        assert!(assert_kept(version, "notes-sqlite-read", &[], observe).await > TOO_FEW_FACTS);
+        assert!(assert_kept(version, "notes-sqlite-read", observe).await > TOO_FEW_FACTS);
     }
 }
 
@@ -284,9 +284,7 @@ mod postgres {
                 adopt_note(&server, &setup);
                 setup.observe_shared(build, &server.url()).await
             };
-            assert!(
-                assert_kept(version, "notes-postgres-read", &[], observe).await > TOO_FEW_FACTS
-            );
+            assert!(assert_kept(version, "notes-postgres-read", observe).await > TOO_FEW_FACTS);
         }
     }
 }

@@ -1,21 +1,18 @@
-//! A gateway and the sidecar behind it, of which one is today's and the other that of 0.10.0.
+//! A gateway and the sidecar behind it, of which one is today's and the other the release's.
 //!
 //! If the sidecar is paused, or waits for its service in vain, the gateway must release the key.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::process::Command;
 
 use serde_json::{Value, json};
-use testkit::cli::Cli;
 use testkit::files::sample_bootstrap;
 use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::*;
 
-use crate::build::{Build, legacy_file};
+use crate::PEER;
+use crate::build::{Build, prepared};
 
-const RELEASED: Build = Build::Released("0.10.0");
 const PAUSE_KEYS: [&str; 2] = ["idempotency.pause.shop", "upstream.maintenance_mode.shop"];
 /// The gateway has a rule for each of these executions.
 const PATHS: [&str; 2] = ["/inline", "/detached"];
@@ -28,13 +25,13 @@ enum Retries {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_of_0_10_0_releases_what_todays_sidecar_has_not_sent() {
-    assert_retries_run_once(RELEASED, Build::Today, Retries::None).await;
+async fn a_released_gateway_releases_what_todays_sidecar_has_not_sent() {
+    assert_retries_run_once(PEER, Build::Today, Retries::None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn todays_gateway_releases_what_a_sidecar_of_0_10_0_has_not_sent() {
-    assert_retries_run_once(Build::Today, RELEASED, Retries::None).await;
+async fn todays_gateway_releases_what_a_released_sidecar_has_not_sent() {
+    assert_retries_run_once(Build::Today, PEER, Retries::None).await;
 }
 
 /// After retries, only the checksums in today's 503 prove that nothing was sent.
@@ -119,22 +116,8 @@ async fn start_protected(
         ("envoy.json", &format!("{source:#}")),
     ]);
 
-    let program = match build {
-        Build::Today => PathBuf::from(Cli::path()),
-        Build::Released(version) => legacy_file(version, "idempotency"),
-    };
-    let protected = process::run(
-        Command::new(program)
-            .args([
-                "envoy-snippet",
-                "rules.json",
-                "--into",
-                "envoy.json",
-                "--module",
-            ])
-            .arg(build.module())
-            .current_dir(scratch.path()),
-    );
+    let line = "envoy-snippet rules.json --into envoy.json --module";
+    let protected = process::run(prepared(build, scratch.path(), line).arg(build.module()));
 
     Envoy::shipped(parse_yaml(&protected))
         .native(false)

@@ -1,7 +1,6 @@
-//! A user's program against the library. It must compile unchanged with 0.2.0 and with every later
-//! version.
+//! A user's program against the library. It must compile unchanged with the newest release and today.
 //!
-//! It is no test itself: `interface.rs` compares today's `report()` with that of each release.
+//! It is no test itself: `interface.rs` compares today's `report()` with that of the release.
 
 use idempotency::config::{Config, ConfigErrors, StoreConfig, load};
 use idempotency::fingerprint::{FINGERPRINT_VERSION, Fingerprint, FingerprintHasher};

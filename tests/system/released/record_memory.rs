@@ -1,5 +1,5 @@
-//! Fills an embedded table and an outbox, and prints Envoy's shared data. Only the releases compile
-//! this file.
+//! Fills an embedded table and an outbox, and prints Envoy's shared data. Only the newest release
+//! compiles this file.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,14 +11,10 @@ use idempotency::fingerprint::Fingerprint;
 use idempotency::key::{StoreKey, hex};
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::record::{ClaimTerms, Owner, Reason};
-#[cfg(not(release = "0.1.0"))]
-use idempotency::store::ClaimRef;
-#[cfg(release = "0.1.0")]
-use idempotency::store::Hold as ClaimRef;
 use idempotency::store::outbox::Outbox;
 use idempotency::store::shared_data::SharedDataStore;
 use idempotency::store::shared_data::cas::{Cas, CasError, Seen, Slot};
-use idempotency::store::{Claim, Store, Write};
+use idempotency::store::{Claim, ClaimRef, Store, Write};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const NOW: Timestamp = Timestamp::from_millis(1_000_000);
@@ -53,19 +49,13 @@ fn end(number: u8) -> Option<Write> {
     let mut encoder = ResponseEncoder::begin(201, headers, None).unwrap();
     encoder.push(&vec![number; 10 * usize::from(number)]);
 
-    #[cfg(release = "0.1.0")]
-    let status = Reason::Status;
-    #[cfg(not(release = "0.1.0"))]
-    let status = Reason::Status(502);
     let fail = |reason| Write::Fail {
         reason,
         failed_ttl: DAY,
-        #[cfg(not(any(release = "0.1.0", release = "0.2.0", release = "0.3.0")))]
         error: None,
     };
 
     Some(match number % 6 {
-        #[cfg(not(any(release = "0.1.0", release = "0.2.0")))]
         0 if number % 12 == 6 => complete(
             encoder
                 .finish_with_trailers([(&b"x-sum"[..], &b"7"[..])])
@@ -73,14 +63,7 @@ fn end(number: u8) -> Option<Write> {
         ),
         0 => complete(encoder.finish()),
         1 => complete(ResponseEncoder::tombstone(201, headers).unwrap()),
-        2 => fail(status),
-        #[cfg(not(any(
-            release = "0.1.0",
-            release = "0.2.0",
-            release = "0.3.0",
-            release = "0.4.0",
-            release = "0.5.0"
-        )))]
+        2 => fail(Reason::Status(502)),
         3 if number % 12 == 9 => fail(Reason::Forgotten),
         3 => fail(Reason::Timeout),
         4 => Write::Release,
@@ -98,9 +81,6 @@ pub fn report() -> String {
     };
 
     let values = RefCell::default();
-    #[cfg(release = "0.1.0")]
-    let mut table = SharedDataStore::open(Map(&values), "payments", settings).unwrap();
-    #[cfg(not(release = "0.1.0"))]
     let mut table = SharedDataStore::open(Map(&values), "payments", settings, [7; 16]).unwrap();
     let mut outbox = Outbox::new(1 << 20);
 
@@ -120,7 +100,6 @@ pub fn report() -> String {
                 record_ttl: DAY,
                 on_abandoned,
             },
-            #[cfg(not(release = "0.1.0"))]
             provenance: Default::default(),
         };
         table.claim(&claim, NOW).unwrap();
@@ -138,9 +117,6 @@ pub fn report() -> String {
         }
     }
 
-    #[cfg(release = "0.1.0")]
-    let spill = outbox.spill(1 << 20, NOW, &mut |_| {}).unwrap();
-    #[cfg(not(release = "0.1.0"))]
     let spill = outbox.spill(&[], 1 << 20, NOW).bytes;
     values.borrow_mut().insert("outbox".to_owned(), spill);
 

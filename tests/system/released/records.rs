@@ -273,10 +273,10 @@ impl Setup {
 
 /// `name` is that of the fixture, and `change` gives the configuration what that name says.
 async fn assert_records_open(version: &'static str, name: &str, change: fn(Value) -> Value) {
-    let setup = Setup::new(&change(plugin_with(
-        json!({"max_response_body_bytes": 1000}),
-    )))
-    .await;
+    // The fixtures were recorded under `takeover`, which also shows that an old claim can be taken
+    // over.
+    let rule = json!({"max_response_body_bytes": 1000, "on_abandoned": "takeover"});
+    let setup = Setup::new(&change(plugin_with(rule))).await;
     let dump = fixture(version, name, async |build| setup.record(build).await).await;
     let observe = async |build| {
         let mut facts = Facts::new();
@@ -285,7 +285,7 @@ async fn assert_records_open(version: &'static str, name: &str, change: fn(Value
         facts
     };
 
-    let fact_count = assert_kept(version, &format!("{name}-read"), &[], observe).await;
+    let fact_count = assert_kept(version, &format!("{name}-read"), observe).await;
     assert!(fact_count > TOO_FEW_FACTS);
 }
 
@@ -522,6 +522,29 @@ async fn the_compact_records_of_0_10_0_are_read_with_their_labels() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_compact_records_of_0_10_0_are_read_with_their_labels() {
     assert_records_open("0.10.0", "compact-sealed", |plugin| {
+        compact(sealing(labelled(plugin)))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_records_of_0_11_0_are_read_with_their_labels() {
+    assert_records_open("0.11.0", "records", labelled).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sealed_records_of_0_11_0_are_read_with_their_labels() {
+    assert_records_open("0.11.0", "sealed", |plugin| sealing(labelled(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_compact_records_of_0_11_0_are_read_with_their_labels() {
+    assert_records_open("0.11.0", "compact", |plugin| compact(labelled(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sealed_compact_records_of_0_11_0_are_read_with_their_labels() {
+    assert_records_open("0.11.0", "compact-sealed", |plugin| {
         compact(sealing(labelled(plugin)))
     })
     .await;

@@ -124,7 +124,7 @@ async fn assert_responses_open(version: &'static str, name: &str, change: fn(Val
     let records = fixture(version, name, async |build| record(&setup, build).await).await;
     let observe = async |build| observe(&setup, build, &records).await;
 
-    let fact_count = assert_kept(version, &format!("{name}-read"), &[], observe).await;
+    let fact_count = assert_kept(version, &format!("{name}-read"), observe).await;
     assert!(fact_count > TOO_FEW_FACTS);
 }
 
@@ -267,6 +267,24 @@ async fn the_trailers_in_compact_records_of_0_10_0_are_read_as_in_that_release()
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sealed_trailers_of_0_10_0_are_read_as_in_that_release() {
     assert_responses_open("0.10.0", "trailers-sealed", |plugin| {
+        compact(sealing(plugin))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trailers_in_hashes_of_0_11_0_are_read_as_in_that_release() {
+    assert_responses_open("0.11.0", "trailers", identity).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trailers_in_compact_records_of_0_11_0_are_read_as_in_that_release() {
+    assert_responses_open("0.11.0", "trailers-compact", compact).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sealed_trailers_of_0_11_0_are_read_as_in_that_release() {
+    assert_responses_open("0.11.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
     })
     .await;

@@ -6,8 +6,8 @@ use std::process::Command;
 use testkit::cli::Running;
 use testkit::{Process, envoy, unique_key};
 
-use crate::build::Build;
-use crate::fixture::{Facts, describe, prepared};
+use crate::build::{Build, prepared};
+use crate::fixture::{Facts, describe};
 
 const SETTLE_SECRET: &str = "whsec_c2VjcmV0LW9mLXRoZS10ZXN0cy13aXRoLTMyLWJ5dGU=";
 

@@ -1,18 +1,17 @@
-//! A gateway and the sidecar behind it, of which one has today's module and the other that of
-//! 0.9.0.
+//! A gateway and the sidecar behind it, of which one has today's module and the other the release's.
 //!
-//! The refusals of 0.9.0 identify only the key, so today's gateway can't tell them from those that
-//! a service has passed on.
+//! The gateway must recognize the sidecar's refusals, and release the key.
 
 use testkit::*;
 
-use crate::build::{Build, start_linked};
+use crate::PEER;
+use crate::build::start_linked;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_payment_runs_once_and_one_that_the_sidecar_has_refused_is_blocked() {
+async fn todays_gateway_releases_a_key_that_a_released_sidecar_has_refused() {
     let service = FakeService::start().await;
     let mut redis = Redis::start().await;
-    let sidecar = Build::Released("0.9.0")
+    let sidecar = PEER
         .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &service)
         .await;
     let gateway = Envoy::builder().service_addr(sidecar.addr()).start().await;
@@ -22,20 +21,20 @@ async fn a_payment_runs_once_and_one_that_the_sidecar_has_refused_is_blocked() {
     let (key, payment) = new_payment("/pay");
     let refused = ask(&gateway, Protocol::Http1, &payment).await;
     assert_eq!(refused.kind(), refusal(503, "store-unavailable"));
-
-    let retry = ask(&gateway, Protocol::Http1, &payment).await;
-    assert_eq!(retry.kind(), refusal(424, "failed"));
     assert_eq!(service.executions_of(&key), 0);
+
+    redis.restart().await;
+    let is_final = |response: &Response| response.status != 503;
+    let (retry, _) = retry_until(gateway.addr(), Protocol::Http1, &payment, is_final).await;
+    assert_eq!((retry.status, service.executions_of(&key)), (200, 1));
 }
 
-/// Today's refusals keep the headers that the module of 0.9.0 reads.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_of_0_9_0_releases_a_key_that_todays_sidecar_has_refused() {
+async fn a_released_gateway_releases_a_key_that_todays_sidecar_has_refused() {
     let service = FakeService::start().await;
     let sidecar = Envoy::builder().service_addr(service.addr()).start().await;
     let redis = Redis::start().await;
-    let release = Build::Released("0.9.0");
-    let mut bootstrap = release.bootstrap("envoy/redis.yaml", release, &service);
+    let mut bootstrap = PEER.bootstrap("envoy/redis.yaml", PEER, &service);
     move_cluster(&mut bootstrap, "payments", sidecar.addr());
     let gateway = start_linked(bootstrap, &default_plugin(), Pace::PATIENT, redis.addr()).await;
 

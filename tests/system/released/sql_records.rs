@@ -232,6 +232,11 @@ async fn the_file_of_0_10_0_is_read_as_in_that_release() {
     assert_file_opens("0.10.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_0_11_0_is_read_as_in_that_release() {
+    assert_file_opens("0.11.0").await;
+}
+
 async fn assert_file_opens(version: &'static str) {
     const FILE: &str = "records.db";
     let record = async |build| {
@@ -245,7 +250,7 @@ async fn assert_file_opens(version: &'static str) {
         dump::restore_sqlite(&legacy, &setup.folder.path().join(FILE));
         setup.observe(build).await
     };
-    assert!(assert_kept(version, "sqlite-read", &[], observe).await > TOO_FEW_FACTS);
+    assert!(assert_kept(version, "sqlite-read", observe).await > TOO_FEW_FACTS);
 }
 
 mod postgres {
@@ -289,6 +294,11 @@ mod postgres {
         assert_dump_opens("0.10.0").await;
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_dump_of_0_11_0_is_read_as_in_that_release() {
+        assert_dump_opens("0.11.0").await;
+    }
+
     async fn assert_dump_opens(version: &'static str) {
         let record = async |build| {
             let server = Postgres::start();
@@ -308,7 +318,7 @@ mod postgres {
                 .observe(build)
                 .await
         };
-        assert!(assert_kept(version, "postgres-read", &[], observe).await > TOO_FEW_FACTS);
+        assert!(assert_kept(version, "postgres-read", observe).await > TOO_FEW_FACTS);
     }
 
     /// Since 0.10.0, the row of a released key has a negative expiry. `postgres.sql` lacks that

@@ -1,5 +1,4 @@
-//! The JSON members, exit codes, codes of findings and metrics that the command has had since
-//! 0.3.0.
+//! The JSON members, exit codes, codes of findings and metrics of the newest release's command.
 //!
 //! The lower bounds on the number of compared facts catch an incomplete fixture.
 
@@ -10,14 +9,10 @@ use testkit::cli::Running;
 use testkit::files::read;
 use testkit::*;
 
-use crate::build::{Build, VERSIONS, labelled};
-use crate::fixture::{Facts, assert_kept, command, describe, fixture, prepared};
+use crate::build::{Build, NEWEST, labelled, prepared};
+use crate::changes::assert_intended;
+use crate::fixture::{Facts, assert_kept, command, describe, fixture};
 use crate::serving;
-
-/// The part of `VERSIONS` from 0.3.0 on.
-const SINCE_0_3_0: std::ops::RangeFrom<usize> = 2..;
-/// The part of `VERSIONS` from 0.4.0 on.
-const SINCE_0_4_0: std::ops::RangeFrom<usize> = 3..;
 
 const RULES: &str = "\
 store: { redis: { timeout: 8s } }
@@ -74,22 +69,15 @@ async fn the_subcommands_on_files_print_the_released_members() {
         facts
     };
 
-    for version in &VERSIONS[SINCE_0_3_0] {
-        assert!(assert_kept(version, "output-files", &[], observe).await > 100);
-    }
+    assert!(assert_kept(NEWEST, "output-files", observe).await > 100);
 }
 
 /// The codes in a release's source, one a line.
 fn codes(build: Build) -> String {
-    // The file with the table of codes, and the text on either side of a code in it.
-    let (file, before, after) = match build {
-        Build::Released("0.3.0") => ("crates/cli/src/validate/codes.rs", "    \"", "\","),
-        Build::Released(_) | Build::Today => ("crates/lint/src/codes.rs", " = \"", "\" {"),
-    };
-    let table = read(build.source().join(file));
+    let table = read(build.source().join("crates/lint/src/codes.rs"));
     let codes = table
         .lines()
-        .filter_map(|line| line.split_once(before)?.1.strip_suffix(after));
+        .filter_map(|line| line.split_once(" = \"")?.1.strip_suffix("\" {"));
     // `--allow` doesn't take the code `config`: such a finding is allowed by the name of its
     // setting.
     codes
@@ -121,11 +109,16 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
         .remove(0)
     };
 
-    for version in &VERSIONS[SINCE_0_3_0] {
-        let codes = fixture(version, "codes", async |build| codes(build)).await;
-        assert!(codes.lines().count() > 90);
-        assert_eq!(allowing(&codes)["allow_mistakes"], json!([]));
-    }
+    let codes = fixture(NEWEST, "codes", async |build| codes(build)).await;
+    assert!(codes.lines().count() > 90);
+    let mistakes = allowing(&codes)["allow_mistakes"].take();
+    let unknown: Vec<&str> = mistakes
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|mistake| mistake.as_str().unwrap())
+        .collect();
+    assert_intended(NEWEST, "codes", &unknown);
 
     // An unknown code is a mistake, so the check above can fail.
     assert_ne!(allowing("no-such-code")["allow_mistakes"], json!([]));
@@ -205,9 +198,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
         facts
     };
 
-    for version in &VERSIONS[SINCE_0_3_0] {
-        assert!(assert_kept(version, "output-run", &[], observe).await > 50);
-    }
+    assert!(assert_kept(NEWEST, "output-run", observe).await > 50);
 }
 
 /// A payment fails, and an operator resolves it in the console, which prints an audit line.
@@ -296,9 +287,7 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
         facts
     };
 
-    for version in &VERSIONS[SINCE_0_3_0] {
-        assert!(assert_kept(version, "store-service", &[], observe).await > 15);
-    }
+    assert!(assert_kept(NEWEST, "store-service", observe).await > 15);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -343,9 +332,7 @@ async fn settle_has_the_released_members_and_metrics() {
         facts
     };
 
-    for version in &VERSIONS[SINCE_0_4_0] {
-        assert!(assert_kept(version, "settle", &[], observe).await > 5);
-    }
+    assert!(assert_kept(NEWEST, "settle", observe).await > 5);
 }
 
 /// Adds the name and the labels of each series, and the type of each metric.

@@ -1,44 +1,24 @@
 //! `idempotency shadow` reads a proxy's counters, and says whether its rules can be enforced. On
-//! real Envoys, it passes only on evidence, and agrees with the shell function `check` that 0.7.0's
-//! manual had.
+//! real Envoys, it passes only on evidence.
 
 use serde_json::{Value, json};
 use testkit::*;
 
 const H1: Protocol = Protocol::Http1;
-const NO_EVIDENCE: &str = "NO EVIDENCE: no request was claimed in the store\n";
+const NO_EVIDENCE: &str = "NO EVIDENCE: no request was claimed";
 
-/// Runs the shell function `check` of 0.7.0 on this Envoy, and returns what it prints.
-fn check(envoy: &Envoy) -> String {
-    let function = include_str!("check-0.7.0.sh");
-    let script = format!(
-        "{function}check http://{}/stats/prometheus",
-        envoy.admin_addr()
-    );
-    process::run(std::process::Command::new("sh").args(["-c", &script]))
-}
-
-/// Waits until the function prints `expected`, and asserts that the command says the same for each
+/// Waits until the report has each of the `expected` parts, and asserts that it has them for each
 /// form of the address.
-async fn assert_check_prints(envoy: &Envoy, expected: &str) {
-    eventually(expected, async || check(envoy) == expected).await;
+async fn assert_reports(envoy: &Envoy, code: i32, expected: &[&str]) {
+    let has_all = |report: &str| expected.iter().all(|part| report.contains(part));
+    eventually(&expected.join(", "), async || {
+        has_all(&shadow(envoy, "").out)
+    })
+    .await;
 
-    let code = if expected.starts_with("PASS") {
-        0
-    } else {
-        exit::FINDINGS
-    };
     for path in ["", "/stats/prometheus", "/stats"] {
-        // The command prints `shadow.unchecked` where the function prints `shadow_unchecked`.
-        let printed = shadow(envoy, path).expect(code, "").out.replace('.', "_");
-
-        for line in expected.lines() {
-            // The command words these two endings differently.
-            let part = line
-                .trim_end_matches(" is missing")
-                .trim_end_matches(" in the store");
-            assert!(printed.contains(part), "{part} at {path}: {printed}");
-        }
+        let report = shadow(envoy, path).expect(code, "").out;
+        assert!(has_all(&report), "{path}: {report}");
     }
 }
 
@@ -74,16 +54,17 @@ mod also_native {
         });
         let builder = Envoy::builder().plugin(in_shadow()).routes(vec![retrying]);
         let (envoy, service) = builder.with_service().await;
-        assert_check_prints(&envoy, NO_EVIDENCE).await;
+        assert_reports(&envoy, exit::FINDINGS, &[NO_EVIDENCE]).await;
 
         assert_eq!(pay(&envoy, &service, "/pay").await, (200, 1));
-        assert_check_prints(&envoy, "PASS: 1 claimed\n").await;
+        assert_reports(&envoy, 0, &["PASS: 1 claimed"]).await;
 
         // Envoy's retry policy runs this payment twice.
         let replies = vec![Reply::status(500), Reply::status(201)];
         service.on("/flaky", Behaviour::Sequence(replies));
         assert_eq!(pay(&envoy, &service, "/flaky").await, (201, 2));
-        assert_check_prints(&envoy, "shadow_several_attempts 1\nNOT YET: 2 claimed\n").await;
+        let expected = ["shadow.several_attempts 1", "NOT YET: 2 claimed"];
+        assert_reports(&envoy, exit::FINDINGS, &expected).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -99,8 +80,8 @@ mod also_native {
 
         // Redis refuses the filter's scripts, so the payment runs unchecked.
         assert_eq!(pay(&envoy, &service, "/pay").await, (200, 1));
-        let refused = format!("store_errors 1\nshadow_unchecked 1\n{NO_EVIDENCE}");
-        assert_check_prints(&envoy, &refused).await;
+        let refused = ["store_errors 1", "shadow.unchecked 1", NO_EVIDENCE];
+        assert_reports(&envoy, exit::FINDINGS, &refused).await;
 
         redis.command("ACL SETUSER default +eval +evalsha").await;
         eventually("a claim", async || {
@@ -117,7 +98,6 @@ mod also_native {
         envoy
             .wait_metric("shadow.unchecked", unchecked + 1, PATIENCE)
             .await;
-        assert!(check(&envoy).contains("NOT YET"));
         shadow(&envoy, "").expect(exit::FINDINGS, "NOT YET");
     }
 
@@ -134,8 +114,12 @@ mod also_native {
         for path in ["/pay", "/other"] {
             assert_eq!(pay(&envoy, &service, path).await, (200, 1));
         }
-        let expected = "store_errors is missing\nbypassed_key_ignored 1\nNOT YET: 1 claimed\n";
-        assert_check_prints(&envoy, expected).await;
+        let expected = [
+            "store_errors",
+            "bypassed.key_ignored 1",
+            "NOT YET: 1 claimed",
+        ];
+        assert_reports(&envoy, exit::FINDINGS, &expected).await;
     }
 }
 
@@ -152,12 +136,12 @@ mod wasm_only {
         // Envoy notices the crash with the next request.
         let _ = send_once(envoy.addr(), H1, &new_payment("/pay").1).await;
 
-        shadow(&envoy, "").expect(exit::FINDINGS, "the filter has crashed");
-        let printed = check(&envoy);
-        assert!(
-            printed.contains("_vm_reload_") && printed.contains("NOT YET"),
-            "{printed}"
-        );
+        assert_reports(
+            &envoy,
+            exit::FINDINGS,
+            &["the filter has crashed", "NOT YET"],
+        )
+        .await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

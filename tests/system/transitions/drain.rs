@@ -42,15 +42,6 @@ async fn the_manuals_drain_loses_no_payment() {
 }
 
 #[tokio::test]
-async fn the_released_script_still_loses_no_payment() {
-    let workplace = Workplace::start(&Recording::start()).await;
-    let proxy = start_shop(&workplace, &Design::default().source()).await;
-
-    let drain = manual::legacy_drain_command(proxy.admin_addr(), 130);
-    assert_stop_loses_nothing(&workplace, proxy, drain).await;
-}
-
-#[tokio::test]
 async fn the_manuals_drain_loses_no_payment_of_the_native_module() {
     let workplace = Workplace::start(&Recording::start()).await;
     let proxy = start_native_shop(&workplace).await;

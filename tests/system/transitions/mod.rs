@@ -2,7 +2,7 @@
 //! upgrades.
 //!
 //! `TRANSITIONS_SEED` chooses the order, and `TRANSITIONS_MINUTES` adds rounds for that long. The
-//! run begins with a file of 0.6.0, which loads today's module unless `TRANSITIONS_OLD_MODULE`
+//! run begins with a file of 0.11.0, which loads today's module unless `TRANSITIONS_OLD_MODULE`
 //! names another.
 //!
 //! Each step delivers a configuration to both Envoys. At the end, `audit.rs` judges all that the
@@ -18,7 +18,6 @@ mod drain_checks;
 mod drain_load;
 mod drain_shop;
 mod drain_verdicts;
-mod from_script;
 mod link;
 mod listener_update;
 mod manual;
@@ -59,14 +58,14 @@ impl Simulation {
     async fn open(rng: &mut Rng) -> Self {
         let recording = Recording::start();
         let workplace = Workplace::start(&recording).await;
-        let file = workplace.install_legacy();
+        let file = workplace.install_released();
 
         let (static_proxy, dynamic_proxy) = tokio::join!(
             Proxy::start(workplace.path(), &file.text, Resources::Static),
             Proxy::start(workplace.path(), &file.text, Resources::Dynamic),
         );
         recording.add_version(Version {
-            label: "the file of 0.6.0".to_owned(),
+            label: "the file of 0.11.0".to_owned(),
             design: Design::default(),
             messages: String::new(),
             delivery: Duration::ZERO..=recording.now(),

@@ -34,50 +34,11 @@ fn fifteen_lines_give_a_valid_filter_that_runs_nothing_twice_after_a_rollout() {
     }
 }
 
-#[test]
-fn the_values_of_0_3_0_give_a_valid_filter_with_the_same_rules() {
-    assert_released_values_hold("0.3.0");
-}
-
-#[test]
-fn the_values_of_0_4_0_give_a_valid_filter_with_the_same_rules() {
-    assert_released_values_hold("0.4.0");
-}
-
-#[test]
-fn the_values_of_0_5_0_give_a_valid_filter_with_the_same_rules() {
-    assert_released_values_hold("0.5.0");
-}
-
-#[test]
-fn the_values_of_0_6_0_give_a_valid_filter_with_the_same_rules() {
-    assert_released_values_hold("0.6.0");
-}
-
-#[test]
-fn the_values_of_0_7_0_give_a_valid_filter_with_the_same_rules() {
-    assert_released_values_hold("0.7.0");
-}
-
-#[test]
-fn the_values_of_0_8_0_give_a_valid_filter_with_the_same_rules() {
-    assert_released_values_hold("0.8.0");
-}
-
-#[test]
-fn the_values_of_0_9_0_give_a_valid_filter_with_the_same_rules() {
-    assert_released_values_hold("0.9.0");
-}
-
-#[test]
-fn the_values_of_0_10_0_give_a_valid_filter_with_the_same_rules() {
-    assert_released_values_hold("0.10.0");
-}
-
 /// Each line of the fixture has a target and its values as of that release: the chart's defaults
 /// together with the target's example.
-fn assert_released_values_hold(version: &str) {
-    let lines = read(format!("tests/system/released/{version}/chart-values.txt"));
+#[test]
+fn the_released_values_give_a_valid_filter_with_the_same_rules() {
+    let lines = read("tests/system/released/0.11.0/chart-values.txt");
     let cases: Vec<_> = lines
         .lines()
         .map(|line| line.split_once(' ').unwrap())

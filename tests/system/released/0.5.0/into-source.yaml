@@ -1,1 +1,0 @@
-../../configuration/into/shops/retrying.yaml

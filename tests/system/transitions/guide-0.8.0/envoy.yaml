@@ -1,1 +1,0 @@
-../../configuration/into/shops/prepared.yaml
