@@ -20,6 +20,6 @@ native-profile: setup setup-redis build ## the profile that guides the compiler 
 	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output crates/native/profile.profdata target/profile/*.profraw
 
 .PHONY: released-fixtures
-released-fixtures: setup setup-redis build ## the missing fixtures in tests/system/released/, with the released commits; RELEASE=0.6.0 builds only that one
-	@scripts/build-releases.sh $(RELEASE)
+released-fixtures: setup setup-redis build ## the missing fixtures in tests/system/released/, with the newest release
+	@scripts/build-releases.sh
 	@RECORD_RELEASED=1 $(CARGO_TEST) --test released -- $(ARGS)

@@ -20,6 +20,7 @@ mod meaning;
 mod outages;
 mod sidecar;
 mod swap;
+mod upgrade;
 
 /// The build that meets today's.
 const PEER: build::Build = build::Build::Released(build::NEWEST);
