@@ -19,6 +19,8 @@ defaults:
   # How the filter recognizes the caller. Each caller has its own keys. Clients must not be able to forge this value,
   # or they could get another caller's responses. It must also stay the same for a retry, or the retry runs again.
   scope: [{ header: "x-account-id" }]
+  # This sample has no authentication, and compose.yaml publishes its port only on 127.0.0.1.
+  # validate --allow scope-forgeable
   # How long a response is stored for retries. After this time, a request with the same key runs again.
   # So make it longer than any client keeps retrying.
   record_ttl: 24h

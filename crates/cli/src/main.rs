@@ -5,6 +5,7 @@
 //! and the other modules what several share. Libraries do the work. The core interprets
 //! settings, keys and records, so the command and the filter can't disagree.
 
+mod acceptance;
 mod capacity;
 mod commands;
 mod config_file;

@@ -1,7 +1,5 @@
 //! Adds the admin interface and the admin layer of the runtime, where they are asked for.
 
-use std::net::SocketAddr;
-
 use envoy_config::admin_address::AdminAddress;
 use envoy_config::blocks::Scalar;
 use idempotency_manifest::Manifest;
@@ -43,7 +41,7 @@ pub fn add(
                 let warning = Diagnostic::at(own.span().line, message);
                 notices.warnings.add(Harm::Minor, [warning]);
             }
-            is_on_this_machine(own)
+            own.is_on_this_machine()
         }
         (None, Some(asked)) => {
             add_interface(asked, root, notices)?;
@@ -111,10 +109,4 @@ fn add_interface(
         "the admin interface is at {address}, so that you can read the metrics and drain Envoy. {access}"
     )));
     Ok(())
-}
-
-pub fn is_on_this_machine(address: Address<'_>) -> bool {
-    let is_loopback = |socket: SocketAddr| socket.ip().is_loopback();
-
-    address.pipe_path().is_some() || address.to_socket().is_some_and(is_loopback)
 }

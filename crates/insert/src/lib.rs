@@ -58,7 +58,7 @@ mod warnings;
 
 use envoy_config::blocks::Store;
 use envoy_config::snippet::Entries;
-use idempotency_lint::Code;
+use idempotency_lint::{Code, Finding};
 use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Loaded, Node};
 use idempotency_model::envoy::{ConnectionManager, FilterPosition};
@@ -99,6 +99,8 @@ pub struct Inserted {
     pub changes: Vec<Diagnostic>,
     /// The most harmful one is the last.
     pub warnings: Vec<Diagnostic>,
+    /// The findings of those `warnings` that stop a set-up until the user accepts them.
+    pub unaccepted: Vec<Finding>,
 }
 
 /// Returns the bootstrap in `file` with the filter added.
@@ -169,8 +171,12 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     advice::warn_of_rules(insertion.filter.config, filter.is_native, &mut warnings);
 
     let mut bypass_lines = Vec::new();
+    let mut unaccepted = Vec::new();
     for (finding, warning) in validation::check(&file.name, &printed, insertion.allowed)? {
         bypass_lines.extend(warning.line.filter(|_| finding.code == Code::Bypassed));
+        if finding.needs_acceptance {
+            unaccepted.push(validation::in_users_file(&finding, &file.name, &warning));
+        }
         warnings.add_about(
             Harm::from_code(finding.code),
             warning,
@@ -188,6 +194,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         text: printed.text,
         changes,
         warnings: warnings.into_sorted(),
+        unaccepted,
     })
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use idempotency_manifest::{File, Node};
 use idempotency_model::envoy::{Address, ConnectionManager};
 
-use crate::admin::is_on_this_machine;
 use crate::diagnostic::Error;
 use crate::{listeners, obsolete, source};
 
@@ -61,7 +60,7 @@ impl Survey {
 
         let admin = match Address::for_admin(&manifest) {
             None => Admin::Absent,
-            Some(address) if is_on_this_machine(address) => Admin::Local,
+            Some(address) if address.is_on_this_machine() => Admin::Local,
             Some(_) => Admin::Exposed,
         };
 

@@ -2,8 +2,8 @@
 
 use idempotency::config::buffer_warning;
 use idempotency_lint::{Code, Finding, Severity, findings, is_allowed};
-use idempotency_manifest::File;
 use idempotency_manifest::edit::Printed;
+use idempotency_manifest::{File, Span};
 
 use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_in_bootstrap;
@@ -54,6 +54,18 @@ pub fn check(
     }
 
     Ok(warnings)
+}
+
+/// The finding at the line of the user's file that its `warning` has.
+pub fn in_users_file(finding: &Finding, name: &str, warning: &Diagnostic) -> Finding {
+    let mut finding = finding.clone();
+    finding.span = Span::NONE;
+
+    if let Some(line) = warning.line {
+        finding.span.line = line;
+        finding.message = format!("{name}: line {line}: {}", finding.single_message());
+    }
+    finding
 }
 
 /// Words a finding about the printed result for the user's file.

@@ -65,7 +65,7 @@ impl Harm {
 
             Code::Bypassed | Code::GrpcTranscoder | Code::MatcherSkips | Code::RequestChanged
             | Code::RouteStale | Code::RuleMethod | Code::RulePath | Code::RuleUnreachable
-            | Code::RuleUnrouted | Code::UnreadValue => Self::Unprotected,
+            | Code::RuleUnrouted | Code::UncertainChange | Code::UnreadValue => Self::Unprotected,
         }
     }
 }

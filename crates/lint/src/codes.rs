@@ -101,7 +101,7 @@ codes! {
             has changed, or a source in `key.from` was changed or removed. If the old or the new \
             list has an `all`, `ce-id` or `x-amz-sns-message-id`, any difference between the lists \
             is reported. You also get this finding if the listener gives the key's header a \
-            different value. If the listener only may do so, the finding is a warning.",
+            different value.",
         remedy: "List both the old and the new source in `key.from`, and remove the old source \
             when its last records have expired. That doesn't work with `all`, `ce-id` or \
             `x-amz-sns-message-id`, or if a request has different keys in the two sources. In \
@@ -166,8 +166,7 @@ codes! {
             identifies their caller. The filter then doesn't find their records, so retries of \
             earlier requests run again. This happens if you change `scope` or the order of its \
             parts, or if the listener gives one part a different value, such as another claim of \
-            the token. If the files don't show whether the value changes, the finding is a \
-            warning.",
+            the token.",
         remedy: "Keep the parts in their old order, which has no other effect. Use a different \
             scope on new paths or hosts only, or take [planned \
             downtime](operate/upgrade.md#planned-downtime).",
@@ -601,7 +600,8 @@ codes! {
     RequestChanged = "request-changed" {
         meaning: "Something in front of the filter [changes what a rule reads](reference/limits.md#a-changed-request): \
             the method, the host, the path, the key or a part of the fingerprint. Code or a server \
-            that the files don't show is reported too.",
+            that the files don't show is reported too. If a retry could run again, `init` and \
+            `protect` stop until you accept the finding.",
         remedy: "Let the rules match the request as it reaches the filter, and test them with `idempotency verify`. \
             Then allow the finding.",
     }
@@ -702,8 +702,9 @@ codes! {
             With `run`, you get it if `run` listens on a public address without a `trusted_proxy`. \
             The header is harmless if the scope also includes `authorization`, or the claim `sub` \
             of a single issuer. The check assumes that an authorization server always sends the \
-            headers that it is allowed to send. The resources of a mesh and a `/config_dump` are \
-            not checked.",
+            headers that it is allowed to send. `validate` doesn't check the resources of a mesh or a \
+            `/config_dump`. Unless the listener is on loopback, `init`, `protect` and a first install \
+            of the chart stop until you accept the finding.",
         remedy: "List the header in `internal_only_headers` and let your authentication set it, or \
             use [a token's claim](guides/payments.md#tell-callers-apart) as the scope. \
             `internal_only_headers` doesn't apply to requests from the addresses in \
@@ -775,6 +776,16 @@ codes! {
             request fails after more than one attempt, its key is therefore blocked, although \
             nothing ran.",
         remedy: "Set `trust_route_retries: true`, and keep `retry_on` as it is.",
+    }
+    UncertainChange = "uncertain-change" {
+        meaning: "With `--against` or `protect`: something in front of the filter has changed, such \
+            as a script or an authorization server, and the files don't show whether requests keep \
+            their scope, their key and their rule. If they don't, retries of earlier requests run \
+            again.",
+        remedy: "Make sure that your clients' requests get the same scope, key and rule as before, \
+            and then allow the finding. Otherwise, take [planned \
+            downtime](operate/upgrade.md#planned-downtime). A comment with this code accepts every \
+            later uncertain change too, but never a change that the files prove.",
     }
     UnknownKind = "unknown-kind" {
         meaning: "The `kind` of a mesh's resource is mistyped, so Kubernetes refuses the resource and it is \

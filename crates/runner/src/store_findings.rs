@@ -1,13 +1,18 @@
 //! Gives a code to each way in which a store can lose records, so that a user can accept it.
 
+use std::time::Duration;
+
 use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF};
 use idempotency_lint::{Code, Finding};
-use idempotency_sql_store::{ASYNCHRONOUS_STANDBYS, Standbys};
+use idempotency_sql_store::{ASYNCHRONOUS_STANDBYS, Location, Standbys};
+
+use crate::error::Error;
+use crate::redis::RedisPrimaries;
 
 const REPLICA: &str = "Redis has a replica, but Envoy can't wait until a record has been replicated. After a failover, \
     the latest records may be missing, so retries of those payments can run again";
-const REPLICA_REMEDY: &str = "put the store service in front of Redis, and start it with --min-replicas \
-    (docs/reference/redis.md#replicas). Alternatively, use PostgreSQL with a synchronous standby, or never promote the replica";
+const REPLICA_REMEDY: &str = "put the store service in front of Redis, as envoy.store_service does, and start it \
+    with --min-replicas (docs/reference/redis.md#replicas). Alternatively, use PostgreSQL with a synchronous standby, or never promote the replica";
 const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until each record has been \
     replicated, retries of the latest payments can run again after a failover";
 const REPLICA_BEHIND_SERVICE_REMEDY: &str = "make sure that you start `run` or `serve-store` with --min-replicas \
@@ -35,32 +40,40 @@ pub fn replica() -> Finding {
     Finding::about_store(Code::StoreReplica, REPLICA.into(), REPLICA_REMEDY.into())
 }
 
-/// For a Redis with a replica, behind a store service whose arguments are unknown.
-pub fn replica_behind_service() -> Finding {
-    Finding::about_store(
-        Code::StoreReplica,
-        REPLICA_BEHIND_SERVICE.into(),
-        REPLICA_BEHIND_SERVICE_REMEDY.into(),
-    )
+/// All findings about a Redis. The arguments of a store service in front of it are unknown.
+pub fn of_redis(primaries: &RedisPrimaries, is_behind_service: bool) -> Vec<Finding> {
+    let mut findings = primaries.findings.clone();
+
+    if primaries.has_replica && is_behind_service {
+        findings.push(Finding::about_store(
+            Code::StoreReplica,
+            REPLICA_BEHIND_SERVICE.into(),
+            REPLICA_BEHIND_SERVICE_REMEDY.into(),
+        ));
+    } else if primaries.has_replica {
+        findings.push(replica());
+    }
+    findings
 }
 
-pub fn standbys(standbys: Standbys) -> Option<Finding> {
+/// Asks a database about its standbys.
+pub fn of_database(location: &Location, timeout: Duration) -> Result<Vec<Finding>, Error> {
     let code = Code::StoreReplica;
 
-    match standbys {
-        Standbys::Safe => None,
-        Standbys::Asynchronous => Some(from_sentence(
+    Ok(match location.standbys(timeout)? {
+        Standbys::Safe => Vec::new(),
+        Standbys::Asynchronous => vec![from_sentence(
             code,
             "PostgreSQL",
             ASYNCHRONOUS_STANDBYS,
             ": ",
-        )),
-        Standbys::Hidden => Some(Finding::about_store(
+        )],
+        Standbys::Hidden => vec![Finding::about_store(
             code,
             HIDDEN_STANDBYS.into(),
             HIDDEN_STANDBYS_REMEDY.into(),
-        )),
-    }
+        )],
+    })
 }
 
 /// Splits a sentence of the logs, in which the remedy follows `separator`.

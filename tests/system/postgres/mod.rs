@@ -4,7 +4,7 @@
 mod commit_mode;
 mod hidden_activity;
 mod second_connection;
-mod shop;
+pub mod shop;
 mod slow_commits;
 mod standbys;
 mod timeout;

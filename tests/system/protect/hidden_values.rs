@@ -81,7 +81,9 @@ impl Deployment {
 
     async fn assert_unchanged_files_get_no_finding(&self) {
         let ended = self.protect().expect(0, "wrote protected.yaml");
-        assert!(!ended.err.contains("[changed-"), "{ended:#?}");
+        for sign in ["[changed-", "[uncertain-change]"] {
+            assert!(!ended.err.contains(sign), "{ended:#?}");
+        }
 
         let Self { envoy, service, .. } = self;
         assert_replayed(
@@ -96,16 +98,20 @@ impl Deployment {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn redacted_credentials_get_a_warning_only_if_they_may_have_changed() {
+async fn redacted_credentials_are_refused_only_if_they_may_have_changed() {
     let deployment = Deployment::start(API_KEYS, "[{ header: x-client }]").await;
     let folder = &deployment.folder;
     deployment.assert_unchanged_files_get_no_finding().await;
 
     fs::remove_file(folder.0.path().join("protected.yaml")).unwrap();
-    deployment.protect().expect(0, "[changed-scope]");
+    deployment
+        .protect()
+        .expect(exit::FINDINGS, "[uncertain-change]");
 
     folder.edit("envoy.yaml", "client: alice", "client: bob");
-    deployment.protect().expect(0, "[changed-scope]");
+    deployment
+        .protect()
+        .expect(exit::FINDINGS, "[uncertain-change]");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,6 +3,8 @@
 //! `protect` adds the filter to a user's `envoy.yaml`, using the settings in `idempotency.yaml`. It
 //! writes the output `protected.yaml`, and the module `idempotency.wasm`.
 
+mod acceptance;
+mod acceptance_at_init;
 mod capacity;
 mod comparison;
 mod environments;

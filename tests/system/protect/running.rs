@@ -134,7 +134,9 @@ async fn a_harmless_change_gets_no_finding_and_the_address_to_drain() {
 
     let ended = deployment.deploy().await.expect(0, &drain);
 
-    assert!(!ended.err.contains("[changed-"), "{ended:?}");
+    for sign in ["[changed-", "[uncertain-change]"] {
+        assert!(!ended.err.contains(sign), "{ended:?}");
+    }
     assert!(!ended.err.contains(ONLY_THE_OUTPUT), "{ended:?}");
 }
 
@@ -239,7 +241,9 @@ async fn an_envoy_without_the_filter_is_a_first_deployment() {
 
     let ended = folder.run("protect").expect(0, "runs without the filter");
 
-    assert!(!ended.err.contains("[changed-"), "{ended:?}");
+    for sign in ["[changed-", "[uncertain-change]"] {
+        assert!(!ended.err.contains(sign), "{ended:?}");
+    }
     assert!(!ended.err.contains(ONLY_THE_OUTPUT), "{ended:?}");
 }
 

@@ -8,6 +8,7 @@ use idempotency_manifest::{File, InputError, Span};
 use serde_json::{Map, Value, json};
 
 use super::text::{has_content, is_same_place};
+use crate::acceptance::{self, Acceptance};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, error_line};
 use crate::run_file::RunLoader;
@@ -34,6 +35,8 @@ pub struct Comparison {
     notes: Vec<String>,
     /// What is wrong with the arguments of `--allow`.
     allow_errors: Vec<String>,
+    /// What takes the place of [`NOT_WRITTEN`] if the user must accept a finding.
+    how_to_accept: Option<String>,
 }
 
 /// The file that the result replaces. It is "named" if `--against` names it too.
@@ -110,6 +113,41 @@ impl Comparison {
             .sort_by_key(|finding| Reverse(finding.severity));
     }
 
+    /// Makes errors of the `further` findings, and of its own that still need the user's acceptance.
+    /// The comments that accept them belong into the file `settings`.
+    pub fn demand_acceptance(
+        &mut self,
+        further: Vec<Finding>,
+        acceptance: &Acceptance,
+        settings: &str,
+    ) {
+        self.findings.extend(further);
+        self.findings
+            .retain(|finding| !(finding.needs_acceptance && acceptance.covers(finding)));
+
+        for finding in &mut self.findings {
+            if finding.needs_acceptance {
+                finding.severity = Severity::Error;
+            }
+        }
+        self.findings
+            .sort_by_key(|finding| Reverse(finding.severity));
+
+        let step = format!("add its line to {settings}");
+        self.how_to_accept = Some(acceptance::not_written(&self.error_codes(), &step));
+    }
+
+    /// Each code once.
+    pub fn error_codes(&self) -> Vec<Code> {
+        let is_error = |finding: &&Finding| finding.severity == Severity::Error;
+        acceptance::codes(self.findings.iter().filter(is_error))
+    }
+
+    /// Says how to get past the errors.
+    pub fn not_written(&self) -> &str {
+        self.how_to_accept.as_deref().unwrap_or(NOT_WRITTEN)
+    }
+
     pub fn note(&mut self, note: String) {
         self.notes.push(note);
     }
@@ -128,7 +166,7 @@ impl Comparison {
         }
 
         if !output.json {
-            output.print_error(&error_line(NOT_WRITTEN));
+            output.print_error(&error_line(self.not_written()));
         }
         Exit::Findings
     }

@@ -16,6 +16,7 @@ use crate::generated::text::{is_one_file, short_digest};
 const SOURCE: &str = "source";
 const SOURCE_FOLDER: &str = "source_folder";
 const SETTINGS: &str = "settings";
+const STORE_FINDINGS: &str = "store_findings";
 const SETTINGS_DIGEST: &str = "settings_digest";
 const BOOTSTRAP_DIGEST: &str = "bootstrap_digest";
 /// Enough to tell an edit; nothing relies on a digest against forgery.
@@ -27,6 +28,9 @@ pub struct Notes {
     /// That folder, as seen from the output's. `None` in a file of 0.10.0 or earlier.
     source_folder: Option<String>,
     pub store: StoreSettings,
+    /// The codes of the findings that the store had when `protect` last asked it. `None` if the file
+    /// doesn't say.
+    pub store_findings: Option<Vec<String>>,
     settings_digest: String,
     bootstrap_digest: String,
 }
@@ -40,6 +44,7 @@ impl Notes {
             source: source.unwrap_or_default().to_string_lossy().into_owned(),
             source_folder: folder_from(Path::new(&settings.file.name), &output),
             store: section.store.clone(),
+            store_findings: None,
             settings_digest: digest_of_settings(&settings.plugin),
             bootstrap_digest: digest_of_bootstrap(bootstrap),
         }
@@ -61,10 +66,12 @@ impl Notes {
         })?;
 
         let text = |name| notes.text_field(name).unwrap_or_default().to_owned();
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
         Ok(Some(Self {
             source: text(SOURCE),
             source_folder: notes.text_field(SOURCE_FOLDER).map(str::to_owned),
             store,
+            store_findings: notes.text_field(STORE_FINDINGS).map(words),
             settings_digest: text(SETTINGS_DIGEST),
             bootstrap_digest: text(BOOTSTRAP_DIGEST),
         }))
@@ -79,6 +86,10 @@ impl Notes {
         lines.push(format!("{SETTINGS}:"));
         for (name, value) in self.store.to_json() {
             lines.push(format!("  {name}: {value}"));
+        }
+
+        if let Some(codes) = &self.store_findings {
+            lines.push(format!("{STORE_FINDINGS}: {}", json!(codes.join(" "))));
         }
 
         lines.push(format!("{SETTINGS_DIGEST}: \"{}\"", self.settings_digest));

@@ -17,6 +17,14 @@ impl Finding {
         finding
     }
 
+    /// Gives a warning of a possible change the code for what the files can't prove, so that the
+    /// user can accept it without accepting a certain change.
+    pub(crate) fn mark_as_uncertain(&mut self) {
+        self.suspected_codes.push(self.code);
+        self.code = Code::UncertainChange;
+        self.needs_acceptance = true;
+    }
+
     /// The problem, its code and the safe remedy.
     pub fn describe(&self) -> String {
         format!("{} [{}]\n  -> {}", self.message, self.code, self.advice)

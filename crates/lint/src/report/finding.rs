@@ -37,12 +37,12 @@ pub struct Finding {
     /// Whether a command that sets the filter up stops at this warning until the user accepts it.
     #[serde(skip)]
     pub needs_acceptance: bool,
-    /// The code under which version 0.8.0 reports this warning. Allowances for that one cover it
-    /// too.
+    /// The codes of the certain changes that this warning suspects. Whoever has allowed one of them
+    /// has allowed the suspicion too.
     #[serde(skip)]
-    pub legacy_code: Option<Code>,
-    /// What only `validate --against` appends to `advice`. A command that generates a file writes
-    /// it despite a warning, so its user has nothing to accept.
+    pub suspected_codes: Vec<Code>,
+    /// What only `validate --against` appends to `advice`. A command that generates a file says
+    /// itself what its user must accept.
     #[serde(skip)]
     pub(crate) validate_advice: &'static str,
     /// The beginning of `message`, which says what is wrong.
@@ -82,7 +82,7 @@ impl Finding {
             rule: None,
             cluster: None,
             needs_acceptance: false,
-            legacy_code: None,
+            suspected_codes: Vec::new(),
             validate_advice: "",
         }
     }

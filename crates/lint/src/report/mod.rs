@@ -95,6 +95,20 @@ impl Report {
         self.add(Severity::Warning, code, at, message, advice);
     }
 
+    /// Adds a warning that stops a set-up until the user accepts it, if `needs_acceptance` is set.
+    pub fn warn_or_stop(
+        &mut self,
+        needs_acceptance: bool,
+        code: Code,
+        at: (&str, Span),
+        message: String,
+        advice: String,
+    ) {
+        let mut finding = Finding::new(Severity::Warning, code, at, message, advice);
+        finding.needs_acceptance = needs_acceptance;
+        self.push(finding);
+    }
+
     /// Warns of a problem that the files don't prove, and says why they don't.
     pub fn warn_in_doubt(
         &mut self,

@@ -45,6 +45,13 @@ impl<'m> Address<'m> {
         Some(SocketAddr::new(ip, port))
     }
 
+    /// Whether it is on loopback, or a Unix socket.
+    pub fn is_on_this_machine(self) -> bool {
+        let is_loopback = |socket: SocketAddr| socket.ip().is_loopback();
+
+        self.pipe_path().is_some() || self.to_socket().is_some_and(is_loopback)
+    }
+
     /// Whether both have the same path or the same port, whatever their hosts are.
     pub fn has_same_path_or_port(self, other: Self) -> bool {
         self.path_or_port()

@@ -86,6 +86,11 @@ impl<'m> Listener<'m> {
         self.address().into_iter().chain(additional)
     }
 
+    /// Whether only this machine can reach it. Another listener may lead anybody to an internal one.
+    pub fn is_on_this_machine(self) -> bool {
+        self.address().is_some() && self.addresses().all(Address::is_on_this_machine)
+    }
+
     /// Whether it accepts connections on a port itself, and not only from another listener.
     pub fn binds_port(self) -> bool {
         let node = &self.0.node;

@@ -49,7 +49,11 @@ fn another_issuer_is_an_error_if_the_scope_has_the_claim_iss() {
         .expect(exit::FINDINGS, "[changed-scope]");
 
     let by_subject = enforcing(&["sub"]);
-    change_issuer(&by_subject).expect(0, "wrote protected.yaml");
+    // Only the user knows whether the new issuer gives its callers the same subjects.
+    change_issuer(&by_subject).expect(exit::FINDINGS, "[uncertain-change]");
+    by_subject
+        .run("protect --offline --allow uncertain-change")
+        .expect(0, "wrote protected.yaml");
 }
 
 #[test]

@@ -25,6 +25,7 @@ pub fn print(
         text,
         changes,
         warnings,
+        ..
     } = insert(&file, insertion)?;
 
     let delivery = Delivery::new(args, &text)?;

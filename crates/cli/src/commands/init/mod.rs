@@ -1,6 +1,7 @@
 //! `idempotency init`: the short configuration with which `run` or `protect` starts, or that of
 //! recipes, as a file to edit.
 
+mod acceptance;
 mod envoy;
 mod output_file;
 mod recipe;
@@ -19,6 +20,7 @@ use idempotency_options::{
 use idempotency_sql_store::ServerKind;
 use serde_json::json;
 
+use self::acceptance::AcceptanceArgs;
 use self::recipe::Rules;
 use crate::config_file::NAME;
 use crate::exit::{Exit, Failure};
@@ -94,6 +96,8 @@ pub struct Args {
     /// Replace the file if it exists.
     #[arg(long, display_order = 100)]
     force: bool,
+    #[command(flatten)]
+    acceptance: AcceptanceArgs,
     /// How long a response is stored for retries [default: 24h, or the recipe's value].
     ///
     /// A failed request stays blocked for at least as long, which means that its retries get 424.
@@ -155,8 +159,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     } else {
         from_recipes(args, &mut rules)?
     };
+    let yaml = args.acceptance.add_comments(yaml);
     let name = args.file.display().to_string();
     let config = check(&name, &yaml, output)?;
+    acceptance::check(&name, &yaml, &config)?;
     output.warn_of(idempotency_lint::rule_warnings(&config));
 
     let text = if name == "-" {

@@ -35,7 +35,11 @@ pub fn compare(
         };
         let dump = with_hidden_values(&envoy.dump, files.last.as_ref());
         let found = compare_with_dump(result, dump, allow)?;
-        comparison.add_further(found, |finding| name_envoy(finding, envoy));
+        comparison.add_further(found, |finding| {
+            name_envoy(finding, envoy);
+            // A doubt that only this comparison has is one that the last output has too.
+            finding.needs_acceptance &= files.last.is_none();
+        });
     }
     comparison.treat_as_error(Code::ChangedStore);
 

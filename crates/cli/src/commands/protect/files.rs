@@ -35,6 +35,8 @@ pub struct Last {
     pub file: File,
     /// `None` for a file of `envoy-snippet`, and for the embedded store.
     pub store: Option<StoreSettings>,
+    /// As [`Notes::store_findings`].
+    pub store_findings: Option<Vec<String>>,
     pub admin_address: Option<Node>,
     pub config: Config,
 }
@@ -137,10 +139,14 @@ impl Last {
             return Err(shared.refusal());
         }
 
+        let store_findings = notes
+            .as_ref()
+            .and_then(|notes| notes.store_findings.clone());
         let store = notes.map(|notes| notes.store);
         Ok(Some(Self {
             file,
             store,
+            store_findings,
             admin_address: manifest.admin_address,
             config,
         }))

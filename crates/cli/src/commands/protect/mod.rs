@@ -4,28 +4,30 @@ mod comparison;
 mod deployed;
 mod files;
 mod hidden_values;
+mod known;
+mod password;
 mod probe;
 mod report;
 mod reported;
 mod steps;
-mod store;
 
 use std::path::{Path, PathBuf};
 
-use envoy_config::snippet::Entries;
-use idempotency_insert::{AdminSettings, Inserted, Insertion};
+use idempotency_insert::Inserted;
 use idempotency_lint::allowed_by_comments;
 use idempotency_manifest::{File, Node};
-use idempotency_options::{Completed, ConfigFile, EnvoySection};
+use idempotency_options::{ConfigFile, EnvoySection};
 
 use self::comparison::{check_unnamed_store, compare};
 use self::deployed::Deployed;
 use self::files::Files;
+use self::known::Known;
 use self::probe::Probe;
 use self::report::Report;
+use crate::acceptance::Acceptance;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
-use crate::generated::insertion::insert;
+use crate::generated::protected::add_filter;
 use crate::generated::text::{self, PROTECT_HEADING};
 use crate::last_output::notes::Notes;
 use crate::output::Output;
@@ -40,10 +42,14 @@ use crate::output::Output;
 /// Before it writes anything, it compares the new configuration with the one that it wrote last. It
 /// also compares with the running Envoy and the running store service, if they answer. If the
 /// change could let a retry of an earlier request run again, it writes neither file.
+///
+/// It also writes nothing if it finds a new risk that only you can judge, such as a filter in front
+/// that may change the path, or a store that can lose records. The message says how to remove the
+/// risk, and how to accept it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency protect\n\n\
-    Exit code 0: the files were written; 1: the change is unsafe for retries of earlier requests; 2: a file or a \
-    setting is wrong; 3: the store can't be used; 4: your Envoy's file can't be protected, for example because a \
+    Exit code 0: the files were written; 1: the change is unsafe for retries of earlier requests, or you must \
+    accept a finding; 2: a file or a setting is wrong; 3: the store can't be used; 4: your Envoy's file can't be protected, for example because a \
     request could run twice.")]
 pub struct Args {
     /// The file with the filter's settings. It needs the section `envoy` [default:
@@ -77,10 +83,26 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         .map_err(|errors| settings.describe_errors(&errors))?;
 
     let files = Files::find(&path, section)?;
-    store::check_password_file(section, output)?;
-    let inserted = add_filter(args, &settings, section, &completed, &files.bootstrap)?;
-    let heading = heading(&settings, section, &inserted);
-    let text = text::finish(&inserted.text, Some(&files.output), &heading)?;
+    password::check_password_file(section, output)?;
+    let known = Known::from_last_output(files.last.as_ref(), section);
+    let generate = |store_findings| -> Result<(Inserted, String), Failure> {
+        let bootstrap = &files.bootstrap;
+        let mut notes = Notes::new(section, &settings, bootstrap);
+        notes.store_findings = store_findings;
+
+        let inserted = add_filter(
+            &settings,
+            section,
+            &completed,
+            bootstrap,
+            &notes,
+            &args.allow,
+        )?;
+        let heading = heading(&settings, section, &inserted);
+        let text = text::finish(&inserted.text, Some(&files.output), &heading)?;
+        Ok((inserted, text))
+    };
+    let (inserted, mut text) = generate(known.of_store.clone())?;
 
     let result = File {
         name: files.output.display().to_string(),
@@ -104,7 +126,20 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
     }
 
+    let acceptance = Acceptance::new(&args.allow, &[&settings.file, &files.bootstrap]);
+    let store_findings = acceptance.missing_for(probe.findings.clone());
+
+    // Switching the filter off must always work.
+    if !comparison.has_error() && completed.config.active_rules().next().is_some() {
+        let new = known.new_findings(&inserted.unaccepted, &store_findings);
+        comparison.demand_acceptance(new, &acceptance, &settings.file.name);
+    }
+
     if !comparison.has_error() {
+        let codes = Some(probe.codes());
+        if !args.offline && codes != known.of_store {
+            (_, text) = generate(codes)?;
+        }
         files.write(&text)?;
     }
 
@@ -116,6 +151,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         deployed: &deployed,
         comparison: &comparison,
         probe: &probe,
+        store_findings: &store_findings,
         has_all_changes: args.all_changes,
     };
     Ok(report.print(output))
@@ -156,39 +192,6 @@ fn advice_to_leave_run(run: &Node) -> &'static str {
          store, and keep the rest of the file, so that retries still find their records. Your Envoy's file must then \
          do what the other settings of `run` did, such as forward_key_as"
     }
-}
-
-fn add_filter(
-    args: &Args,
-    settings: &ConfigFile,
-    section: &EnvoySection,
-    completed: &Completed,
-    bootstrap: &File,
-) -> Result<Inserted, Failure> {
-    let mut allowed = allowed_by_comments(&settings.file.bytes);
-    allowed.extend_from_slice(&args.allow);
-    let notes = Notes::new(section, settings, bootstrap).to_yaml();
-
-    let insertion = Insertion {
-        filter: Entries {
-            config: &completed.config,
-            json: &completed.json,
-            is_native: false,
-            module: section.module_for_envoy(),
-            skips_uncovered: false,
-        },
-        written_settings: settings.plugin.as_written(),
-        store: store::for_envoy(section, &completed.config)?,
-        store_notes: Some(&notes),
-        admin: AdminSettings {
-            address: section.admin.as_ref(),
-            has_layer: section.admin_layer,
-        },
-        listeners: &section.listeners,
-        vouched: &section.vouch_for,
-        allowed: &allowed,
-    };
-    insert(bootstrap, &insertion)
 }
 
 /// It has no folder, so that the output is the same from wherever the command runs.

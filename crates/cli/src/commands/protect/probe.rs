@@ -1,5 +1,6 @@
 //! Asks the store whether the filter can work with it, before Envoy finds out with payments.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -42,7 +43,9 @@ pub struct Probe<'a> {
     section: &'a EnvoySection,
     store: Store,
     pub server: Server,
-    /// Its ways to lose records, and the variables that have no effect on it.
+    /// Its ways to lose records that the user must accept.
+    pub findings: Vec<Finding>,
+    /// Its other ways to lose records, and the variables that have no effect on it.
     pub warnings: Vec<String>,
 }
 
@@ -70,6 +73,7 @@ impl<'a> Probe<'a> {
             section,
             store,
             server,
+            findings: Vec::new(),
             warnings: warnings.iter().map(ToString::to_string).collect(),
         })
     }
@@ -89,19 +93,30 @@ impl<'a> Probe<'a> {
             Store::Unnamed => {}
             Store::Redis(redis) if self.section.store.is_reached_directly() => {
                 let redis = ask_as_envoy((**redis).clone(), self.section, config)?;
-                self.note_redis(&redis.primaries, store_findings::replica);
+                self.note_redis(&redis.primaries);
             }
             Store::Redis(redis) => {
                 let store = redis.session(TIMEOUT).map_err(with_remedy)?;
                 let session = Session::open(store).map_err(with_remedy)?;
                 let primaries = RedisPrimaries::inspect(session).map_err(with_remedy)?;
-                self.note_redis(&primaries, store_findings::replica_behind_service);
+                self.note_redis(&primaries);
             }
             Store::Database(database) => {
                 has_table(database)?;
+                let found = store_findings::of_database(&database.location, TIMEOUT);
+                self.findings = found.map_err(with_remedy)?;
             }
         }
         Ok(())
+    }
+
+    /// The codes of its findings.
+    pub fn codes(&self) -> Vec<String> {
+        let codes = self.findings.iter().map(|finding| finding.code.name());
+        BTreeSet::from_iter(codes)
+            .into_iter()
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Warns if the quotas can take more room than the store has.
@@ -117,16 +132,16 @@ impl<'a> Probe<'a> {
         }
     }
 
-    fn note_redis(&mut self, primaries: &RedisPrimaries, replica: fn() -> Finding) {
+    fn note_redis(&mut self, primaries: &RedisPrimaries) {
         self.server = Server::Redis {
             max_memory: primaries.max_bytes,
         };
 
         let risks = primaries.risks.iter().map(|risk| format!("Redis: {risk}"));
         self.warnings.extend(risks);
-        let replica = primaries.has_replica.then(replica);
-        let findings = primaries.findings.iter().chain(&replica);
-        self.warnings.extend(findings.map(Finding::describe));
+
+        let is_behind_service = !self.section.store.is_reached_directly();
+        self.findings = store_findings::of_redis(primaries, is_behind_service);
     }
 
     /// Whether a database has the table of records, or a Redis has a record.

@@ -3,6 +3,7 @@
 
 use idempotency::config::Config;
 use idempotency_insert::{Diagnostic, Inserted};
+use idempotency_lint::Finding;
 use idempotency_options::EnvoySection;
 use serde_json::{Map, Value, json};
 
@@ -13,7 +14,7 @@ use super::reported;
 use super::steps::Steps;
 use crate::capacity;
 use crate::exit::Exit;
-use crate::generated::comparison::{Comparison, NOT_WRITTEN};
+use crate::generated::comparison::Comparison;
 use crate::generated::insertion::{print_change, print_warnings};
 use crate::output::Output;
 
@@ -30,6 +31,8 @@ pub struct Report<'a> {
     pub deployed: &'a Deployed,
     pub comparison: &'a Comparison,
     pub probe: &'a Probe<'a>,
+    /// Those that the user has not accepted.
+    pub store_findings: &'a [Finding],
     pub has_all_changes: bool,
 }
 
@@ -62,7 +65,7 @@ impl Report<'_> {
         add("changes", json!(self.inserted.changes));
         add("warnings", json!(self.warnings()));
         if self.comparison.has_error() {
-            add("error", json!(NOT_WRITTEN));
+            add("error", json!(self.comparison.not_written()));
         } else {
             add("output", json!(self.files.output.to_string_lossy()));
             add("module", json!(self.files.module.to_string_lossy()));
@@ -97,6 +100,7 @@ impl Report<'_> {
     /// Those of the file come last, with the most harmful one at the end.
     fn warnings(&self) -> Vec<Diagnostic> {
         let mut messages = self.probe.warnings.clone();
+        messages.extend(self.store_findings.iter().map(Finding::describe));
 
         let server = self.probe.server;
         messages.extend(self.probe.size_warning(self.config));
@@ -119,7 +123,13 @@ impl Report<'_> {
             line: None,
             message,
         });
-        general.chain(self.inserted.warnings.clone()).collect()
+        let mut warnings: Vec<_> = general.chain(self.inserted.warnings.clone()).collect();
+
+        // A refused finding is printed as an error.
+        for code in self.comparison.error_codes() {
+            warnings.retain(|warning| !warning.message.contains(&format!("[{code}]")));
+        }
+        warnings
     }
 
     /// A missing module counts too, since the one that Envoy runs may be of any version.

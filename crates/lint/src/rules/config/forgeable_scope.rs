@@ -10,7 +10,7 @@ use envoy_config::run::forwarded_names;
 use envoy_config::scope_parts;
 use idempotency::config::{Config, Mode, Rule, ScopePart};
 use idempotency_manifest::{FileKind, Filter, Manifest, Node};
-use idempotency_model::envoy::FilterPosition;
+use idempotency_model::envoy::{FilterPosition, Listener};
 use idempotency_model::meaning::{HeaderOrigin, PrecedingFilters};
 
 use super::rules::RuleWarnings;
@@ -45,6 +45,10 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
 
     let way = PrecedingFilters::new(position);
     let has_internal_callers = position.manager.has_internal_callers();
+    let is_local = position
+        .manager
+        .listener()
+        .is_some_and(Listener::is_on_this_machine);
     let proven = rules_that_prove_callers(&way, config, &headers);
     let is_exposed = |rule: &Rule| !proven.contains(rule.name.as_str());
 
@@ -72,7 +76,8 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
         }
 
         let span = filter.plugin.span_at(&format!("rules[{index}].scope"));
-        report.warn(Code::ScopeForgeable, (&filter.path, span), message, advice);
+        let at = (filter.path.as_str(), span);
+        report.warn_or_stop(!is_local, Code::ScopeForgeable, at, message, advice);
     }
 }
 
@@ -226,7 +231,7 @@ pub fn check_public_address(
             index,
             report,
         };
-        warnings.add(
+        warnings.stop(
             Code::ScopeForgeable,
             ".scope",
             format!("every client that reaches {listen} can set {header}, and pose as another caller"),

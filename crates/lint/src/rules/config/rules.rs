@@ -174,6 +174,13 @@ impl RuleWarnings<'_> {
         self.report.warn(code, (&path, span), message, advice);
     }
 
+    /// Adds a warning that stops a set-up until the user accepts it.
+    pub fn stop(&mut self, code: Code, field: &str, message: String, advice: &str) {
+        let (path, span) = self.place(field);
+        self.report
+            .warn_or_stop(true, code, (&path, span), message, advice.to_owned());
+    }
+
     fn note(&mut self, code: Code, field: &str, message: String, advice: &str) {
         let (path, span) = self.place(field);
         self.report.note(code, (&path, span), message, advice);

@@ -52,6 +52,11 @@ fn check_filter(
     report: &mut Report,
 ) {
     let mut inputs = changed_inputs(effects, config);
+    // A sure 422 must not hide a possible second run.
+    if inputs.iter().any(|input| input.harm.runs_again()) {
+        inputs.retain(|input| input.harm.runs_again());
+    }
+
     let Some(change) = inputs.iter().map(|input| input.change).max() else {
         return;
     };
@@ -88,7 +93,7 @@ fn check_filter(
         harm.advice()
     };
     let at = (manager.path(), effects.filter.span());
-    report.warn(Code::RequestChanged, at, message, advice);
+    report.warn_or_stop(harm.runs_again(), Code::RequestChanged, at, message, advice);
 }
 
 fn changed_inputs(effects: &Effects<'_>, config: &Config) -> Vec<ChangedInput> {
@@ -220,10 +225,15 @@ fn warn_of_early_change(action: &str, header: &str, at: (&str, Span), report: &m
         Harm::OtherKey.consequence()
     );
 
-    report.warn(Code::RequestChanged, at, message, Harm::OtherKey.advice());
+    let advice = Harm::OtherKey.advice();
+    report.warn_or_stop(true, Code::RequestChanged, at, message, advice);
 }
 
 impl Harm {
+    const fn runs_again(self) -> bool {
+        matches!(self, Self::Uncovered | Self::OtherKey)
+    }
+
     const fn consequence(self) -> &'static str {
         match self {
             Self::Uncovered => {

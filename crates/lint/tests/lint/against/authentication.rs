@@ -209,7 +209,7 @@ fn a_legacy_allow_comment_suppresses_a_warning_but_no_error() {
     // Each row has the new filters, and the finding that remains in spite of the comment.
     let rows: [(&[&Value], &str); 3] = [
         (&[&key, &login], ""),
-        (&[&login, &key], "warning changed-key"),
+        (&[&login, &key], "warning uncertain-change"),
         (&[&by_email], ERROR),
     ];
     for (filters, expected) in rows {

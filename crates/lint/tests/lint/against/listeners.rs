@@ -11,7 +11,7 @@ use crate::harness::Check;
 
 const EXTENSIONS: &str = "type.googleapis.com/envoy.extensions";
 /// The finding for a change that may give a caller another scope.
-pub const SCOPE: &str = "warning changed-scope";
+pub const SCOPE: &str = "warning uncertain-change";
 
 pub fn filter(package: &str, kind: &str, mut settings: Value) -> Value {
     settings["@type"] = json!(format!("{EXTENSIONS}.filters.http.{package}.v3.{kind}"));
@@ -190,7 +190,7 @@ fn a_changed_setting_is_named_under_what_reads_its_part() {
         (&address, "xff_num_trusted_hops", json!(1), SCOPE),
         (&forwarded, "use_remote_address", json!(true), SCOPE),
         (&on_port, "strip_any_host_port", json!(true), "warning changed-route"),
-        (&by_request_id, "preserve_external_request_id", json!(true), "warning changed-key"),
+        (&by_request_id, "preserve_external_request_id", json!(true), "warning uncertain-change"),
         (&by_account(), "merge_slashes", json!(true), "warning changed-fingerprint"),
         (&by_account(), "xff_num_trusted_hops", json!(1), ""),
         (&host, "strip_any_host_port", json!(false), ""),

@@ -25,7 +25,7 @@ fn findings(file: &Value) -> impl Iterator<Item = &Value> {
         .iter()
         .filter(|finding| {
             let code = finding["code"].as_str().unwrap();
-            code.starts_with("changed-") || code == "not-compared"
+            code.starts_with("changed-") || ["not-compared", "uncertain-change"].contains(&code)
         })
 }
 

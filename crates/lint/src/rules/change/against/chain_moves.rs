@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use idempotency_manifest::{Filter, Manifest, NodeAtPath};
+use idempotency_manifest::{Filter, Manifest, NodeAtPath, Span};
 use serde_json::Value;
 
 use super::{Chains, Instance, Pair, report_changes};
 use crate::codes::Code;
-use crate::report::{Report, Severity};
+use crate::report::{Finding, Report, Severity};
 
 /// How many pairs of chains are compared. Their number grows with the square of the chains.
 const MAX_TRIALS: usize = 200;
@@ -109,7 +109,7 @@ pub(super) fn report(
                          {chain}. For those clients, {harm}",
                         from.index
                     );
-                    report.warn(code, at, message, ADVICE);
+                    report.push(possible_harm(code, at, message));
                     moves.extend(pair);
                     break;
                 }
@@ -118,6 +118,16 @@ pub(super) fn report(
     }
 
     moves
+}
+
+/// The files don't show whether any client moves.
+fn possible_harm(code: Code, at: (&str, Span), message: String) -> Finding {
+    let mut finding = Finding::new(Severity::Warning, code, at, message, ADVICE.to_owned());
+
+    if [Code::ChangedScope, Code::ChangedKey, Code::UncertainChange].contains(&code) {
+        finding.mark_as_uncertain();
+    }
+    finding
 }
 
 /// The worst that happens to a client that moves from one filter to another, or to none.

@@ -114,9 +114,8 @@ pub fn compare(old: FilterPosition<'_>, new: FilterPosition<'_>, report: &mut Re
             let legacy_input = named.filter_map(|step| step.legacy_input).max();
 
             let mut finding = warning(new, dependency, &names.join(", "));
-            finding.legacy_code = legacy_input
-                .filter(|input| *input > dependency.input)
-                .map(Input::code);
+            let worse_input = legacy_input.filter(|input| *input > dependency.input);
+            finding.suspected_codes.extend(worse_input.map(Input::code));
             report.push(finding);
         }
     }
@@ -241,6 +240,13 @@ fn warning(position: FilterPosition<'_>, dependency: Dependency, names: &str) ->
         fingerprint as before. Otherwise, take planned downtime \
         (docs/operate/upgrade.md#planned-downtime) for this change";
 
+    // A step is named under one input only, so code that may change the rule may change the key too.
+    let may_run_again = match dependency.input {
+        Input::Scope | Input::Key => true,
+        Input::Rule => !dependency.is_shown,
+        Input::Fingerprint => false,
+    };
+
     let mut finding = Finding::new(
         Severity::Warning,
         dependency.input.code(),
@@ -248,6 +254,10 @@ fn warning(position: FilterPosition<'_>, dependency: Dependency, names: &str) ->
         message,
         advice.to_owned(),
     );
-    finding.validate_advice = ALLOW_ONCE;
+    if may_run_again {
+        finding.mark_as_uncertain();
+    } else {
+        finding.validate_advice = ALLOW_ONCE;
+    }
     finding
 }

@@ -6,8 +6,7 @@ use idempotency::config::Config;
 use idempotency_options::{EnvoySection, envoy_address};
 
 use crate::exit::Failure;
-use crate::generated::link::{self, Connection, DEFAULT_CA};
-use crate::output::Output;
+use crate::generated::link::{Connection, DEFAULT_CA};
 
 /// Returns `None` for the embedded store.
 pub fn for_envoy(section: &EnvoySection, config: &Config) -> Result<Option<Store>, Failure> {
@@ -56,28 +55,6 @@ pub fn for_envoy(section: &EnvoySection, config: &Config) -> Result<Option<Store
 
     let link = connection.link(redis, Platform::OwnEnvoy);
     Ok(Some(Store::Link(link)))
-}
-
-/// Fails for a password file that the command could log in with, but Envoy could not.
-pub fn check_password_file(section: &EnvoySection, output: &Output) -> Result<(), Failure> {
-    let store = &section.store;
-    let Some(written) = store
-        .password_file
-        .as_ref()
-        .filter(|_| store.is_reached_directly())
-    else {
-        return Ok(());
-    };
-    let file = section.path(written);
-    if !file.is_file() {
-        return Ok(());
-    }
-
-    output.warn_of(link::describe_password_flaw(&file));
-    match link::describe_line_break(&file) {
-        Some(why) => Err(Failure::usage(format!("envoy.store_password_file: {why}"))),
-        None => Ok(()),
-    }
 }
 
 fn verbatim(text: &str, protocol: Protocol) -> Result<Address, Failure> {

@@ -1,0 +1,123 @@
+//! Keeps `init` from writing settings with a finding that the user must accept, as far as it can see
+//! the cause.
+
+use std::time::Duration;
+
+use idempotency::config::Config;
+use idempotency_lint::{Code, Finding, accepting_comment, run_warnings};
+use idempotency_manifest::File;
+use idempotency_options::{Client, ConfigFile, EnvoySection, Given, Settings, Store};
+use idempotency_records::session::Session;
+use idempotency_runner::{RedisPrimaries, store_findings};
+
+use crate::acceptance::{self, Acceptance};
+use crate::exit::Failure;
+use crate::generated::protected::add_filter;
+use crate::last_output::notes::Notes;
+
+/// The store need not exist yet, so `init` doesn't wait long for it.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+const CODES: [&str; 5] = [
+    Code::RequestChanged.name(),
+    Code::ScopeForgeable.name(),
+    Code::StoreEviction.name(),
+    Code::StorePersistence.name(),
+    Code::StoreReplica.name(),
+];
+
+#[derive(Debug, clap::Args)]
+pub struct AcceptanceArgs {
+    /// Accept a finding for good, by a comment in the new file. CODE is the code that its message
+    /// has in square brackets. May be repeated.
+    #[arg(long, value_name = "CODE", value_parser = CODES, display_order = 100)]
+    allow: Vec<String>,
+}
+
+impl AcceptanceArgs {
+    /// Appends the comments that accept the findings of `--allow`.
+    pub fn add_comments(&self, mut yaml: String) -> String {
+        if !self.allow.is_empty() {
+            yaml.push_str("\n# The findings that you have accepted. `idempotency validate --explain CODE` describes each.\n");
+        }
+
+        for code in &self.allow {
+            yaml.push_str(&accepting_comment(code));
+            yaml.push('\n');
+        }
+        yaml
+    }
+}
+
+/// Fails if the new settings, `yaml` in the file `name`, have a finding that no comment accepts.
+pub fn check(name: &str, yaml: &str, config: &Config) -> Result<(), Failure> {
+    let file = File {
+        name: name.to_owned(),
+        bytes: yaml.into(),
+    };
+    let settings = ConfigFile::parse(file, None)?;
+
+    let findings = match &settings.envoy {
+        Some(section) => for_own_envoy(&settings, section)?,
+        None if settings.run.is_some() => for_run(&settings, config)?,
+        None => Vec::new(),
+    };
+    if findings.is_empty() {
+        return Ok(());
+    }
+
+    let mut lines: Vec<String> = findings.iter().map(Finding::describe).collect();
+    let step = "pass --allow CODE, which adds its line to the new file";
+    lines.push(acceptance::not_written(&acceptance::codes(&findings), step));
+    Err(Failure::findings(lines.join("\n")))
+}
+
+/// Tries what `protect` will do. Its other errors are left to `protect`, since they need no new
+/// settings.
+fn for_own_envoy(settings: &ConfigFile, section: &EnvoySection) -> Result<Vec<Finding>, Failure> {
+    let bootstrap = File::read(&section.path(&section.file))?;
+    let notes = Notes::new(section, settings, &bootstrap);
+
+    let mut findings = Vec::new();
+    if let Ok(completed) = section.load(&settings.plugin)
+        && let Ok(inserted) = add_filter(settings, section, &completed, &bootstrap, &notes, &[])
+    {
+        findings = inserted.unaccepted;
+    }
+    if let Ok(store) = section.store.store(&section.folder) {
+        let is_behind_service = !section.store.is_reached_directly();
+        findings.extend(ask(&store, is_behind_service).unwrap_or_default());
+    }
+
+    let acceptance = Acceptance::new(&[], &[&settings.file, &bootstrap]);
+    Ok(acceptance.missing_for(findings))
+}
+
+fn for_run(file: &ConfigFile, config: &Config) -> Result<Vec<Finding>, Failure> {
+    let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
+    let mut findings = ask(&settings.store, false).unwrap_or_default();
+
+    if let Ok(proxy) = settings.proxy() {
+        findings.extend(run_warnings(
+            &file.file,
+            config,
+            proxy.listen,
+            &proxy.trust,
+        )?);
+    }
+    Ok(Acceptance::new(&[], &[&file.file]).missing_for(findings))
+}
+
+/// `None` if the store can't be asked. `protect` and `run` ask it again.
+fn ask(store: &Store, is_behind_service: bool) -> Option<Vec<Finding>> {
+    match store {
+        Store::Unnamed => None,
+        Store::Redis(redis) => {
+            let session = Session::open(redis.session(STORE_TIMEOUT).ok()?).ok()?;
+            let primaries = RedisPrimaries::inspect(session).ok()?;
+            Some(store_findings::of_redis(&primaries, is_behind_service))
+        }
+        Store::Database(database) => {
+            store_findings::of_database(&database.location, STORE_TIMEOUT).ok()
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The findings that the last output had already. `protect` only warns of those, because a refusal
+//! would keep a working gateway from its next start.
+
+use idempotency_lint::{Code, Finding, findings};
+use idempotency_options::EnvoySection;
+
+use super::files::Last;
+
+pub struct Known {
+    /// Each with its message, since an edit moves lines and paths.
+    of_file: Vec<(Code, String)>,
+    /// The codes of the store's findings. `None` if the last output uses this store, and has noted
+    /// nothing about it.
+    pub of_store: Option<Vec<String>>,
+}
+
+impl Known {
+    pub fn from_last_output(last: Option<&Last>, section: &EnvoySection) -> Self {
+        let mut known = Self {
+            of_file: Vec::new(),
+            of_store: Some(Vec::new()),
+        };
+        let Some(last) = last else {
+            return known;
+        };
+
+        let mut found = findings(last.file.clone()).unwrap_or_default();
+        found.retain(|finding| finding.needs_acceptance);
+        known.of_file = found.iter().map(identity).collect();
+
+        // Only the comparison can tell the store of a file without notes, and it refuses another.
+        let has_same_store = match &last.store {
+            Some(store) => store.urls == section.store.urls,
+            None => last.config.redis().is_some() && last.config.enforced_rules().next().is_some(),
+        };
+        if has_same_store {
+            known.of_store.clone_from(&last.store_findings);
+        }
+        known
+    }
+
+    /// Returns those findings about the new output and its store that the last output lacked.
+    pub fn new_findings(&self, of_file: &[Finding], of_store: &[Finding]) -> Vec<Finding> {
+        let mut new = Vec::new();
+
+        // Each known finding stands for one, so that a further listener with the same flaw counts.
+        let mut unmatched = self.of_file.clone();
+        for finding in of_file {
+            match unmatched
+                .iter()
+                .position(|known| *known == identity(finding))
+            {
+                Some(index) => drop(unmatched.swap_remove(index)),
+                None => new.push(finding.clone()),
+            }
+        }
+
+        if let Some(codes) = &self.of_store {
+            let is_new = |finding: &&Finding| !codes.iter().any(|code| code == finding.code.name());
+            new.extend(of_store.iter().filter(is_new).cloned());
+        }
+        new
+    }
+}
+
+fn identity(finding: &Finding) -> (Code, String) {
+    (finding.code, finding.single_message())
+}
