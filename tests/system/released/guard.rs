@@ -5,7 +5,7 @@ use std::process::Command;
 use testkit::Envoy;
 use testkit::cli::Cli;
 use testkit::merge::parse_yaml;
-use testkit::retrying_shop::{Guards, Module, RetryingShop};
+use testkit::retrying_shop::{Guards, RetryingShop};
 use testkit::scratch::Scratch;
 
 use crate::PEER;
@@ -49,6 +49,6 @@ async fn no_retry_runs_a_payment_twice_with_the_released_module() {
             .workers(1)
             .start()
             .await;
-        shop.assert_all(&envoy, Module::Today).await;
+        shop.assert_all(&envoy).await;
     }
 }

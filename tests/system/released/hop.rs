@@ -3,7 +3,7 @@
 //! Each case of `testkit::unusual` is sent while another caller's payment is running. It must
 //! neither harm that payment nor run twice.
 
-use testkit::unusual::{Cases, Service, assert_harmless, relax_listener, widen_shipped_rules};
+use testkit::unusual::{Service, assert_harmless, relax_listener, widen_shipped_rules};
 use testkit::{Envoy, Protocol, replace_text, shipped};
 
 use crate::PEER;
@@ -27,5 +27,5 @@ async fn no_unusual_request_or_response_harms_another_payment() {
         .native(false)
         .start()
         .await;
-    assert_harmless(envoy.addr(), bootstrap, &service, Cases::All).await;
+    assert_harmless(envoy.addr(), bootstrap, &service).await;
 }

@@ -36,14 +36,6 @@ const SPLIT_ROUTES: [&str; 7] = [
     "mirrored",
 ];
 
-/// Which module runs in the file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Module {
-    Today,
-    /// That of 0.5.0 reads the guard's report only of a detached request.
-    BeforeGuard,
-}
-
 /// Which listeners the shop makes `--into` give the retry guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guards {
@@ -216,12 +208,8 @@ impl RetryingShop {
         clusters
     }
 
-    pub async fn assert_all(&self, envoy: &Envoy, module: Module) {
+    pub async fn assert_all(&self, envoy: &Envoy) {
         for rule in RULES {
-            // Such a module can't tell what several attempts have sent, so it blocks the key.
-            let sees_attempts =
-                module == Module::Today || rule == "detached" || self.trusts_retries();
-
             self.assert_nothing_runs_twice(envoy, rule).await;
             self.assert_a_reset_before_an_ejection_is_retained(envoy, rule)
                 .await;
@@ -230,10 +218,9 @@ impl RetryingShop {
                 continue;
             }
 
-            self.assert_failed_connections_are_retried(envoy, rule, sees_attempts)
+            self.assert_failed_connections_are_retried(envoy, rule)
                 .await;
-            self.assert_refused_streams_block_no_key(envoy, rule, sees_attempts)
-                .await;
+            self.assert_refused_streams_block_no_key(envoy, rule).await;
         }
 
         self.assert_uncovered_requests_keep_their_retries(envoy)
@@ -286,12 +273,7 @@ impl RetryingShop {
         assert_eq!((statuses, self.refusing.take_executions()), ([503, 200], 1));
     }
 
-    async fn assert_failed_connections_are_retried(
-        &self,
-        envoy: &Envoy,
-        rule: &str,
-        sees_attempts: bool,
-    ) {
+    async fn assert_failed_connections_are_retried(&self, envoy: &Envoy, rule: &str) {
         let mut routes = vec!["half-down-safe"];
         if self.keeps_safe_part(rule) {
             routes.push("half-down");
@@ -309,23 +291,20 @@ impl RetryingShop {
                     "{path}"
                 );
 
-                if sees_attempts {
-                    let path = format!("/{rule}/{route}/busy");
-                    assert_eq!(
-                        self.pay_twice(envoy, &path).await,
-                        ([503, 200], 2),
-                        "{path}"
-                    );
-                }
+                let path = format!("/{rule}/{route}/busy");
+                assert_eq!(
+                    self.pay_twice(envoy, &path).await,
+                    ([503, 200], 2),
+                    "{path}"
+                );
             }
         }
 
         for route in ["down", "ejected-down"] {
             let path = format!("/{rule}/{route}/ok");
-            let retry = if sees_attempts { 503 } else { 424 };
             assert_eq!(
                 self.pay_twice(envoy, &path).await,
-                ([503, retry], 0),
+                ([503, 503], 0),
                 "{path}"
             );
         }
@@ -345,12 +324,7 @@ impl RetryingShop {
         );
     }
 
-    async fn assert_refused_streams_block_no_key(
-        &self,
-        envoy: &Envoy,
-        rule: &str,
-        sees_attempts: bool,
-    ) {
+    async fn assert_refused_streams_block_no_key(&self, envoy: &Envoy, rule: &str) {
         let routes = [
             ("refusing", self.keeps_safe_part(rule)),
             ("refusing-safe", true),
@@ -375,14 +349,9 @@ impl RetryingShop {
 
             self.refusing.refuse(usize::MAX);
             let (statuses, _) = self.pay_twice(envoy, &path).await;
-            let retry = if sees_attempts || !is_retried {
-                503
-            } else {
-                424
-            };
             assert_eq!(
                 (statuses, self.refusing.take_executions()),
-                ([503, retry], 0),
+                ([503, 503], 0),
                 "{path}"
             );
         }

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 use testkit::manifests::edit;
 use testkit::merge::parse_yaml;
-use testkit::retrying_shop::{Guards, Module, RetryingShop};
+use testkit::retrying_shop::{Guards, RetryingShop};
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
@@ -44,7 +44,7 @@ async fn assert_shop_is_protected(guards: Guards, is_native: bool) {
         .workers(1)
         .start()
         .await;
-    shop.assert_all(&envoy, Module::Today).await;
+    shop.assert_all(&envoy).await;
 }
 
 /// Runs `--into`, and starts Envoy on the result, in front of this service.

@@ -70,22 +70,11 @@ pub async fn assert_like_plain_envoy(proxy: SocketAddr, bootstrap: Value, servic
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-/// Which cases of the table to send.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cases {
-    All,
-    Requests,
-}
-
 /// Asserts that no case harms the other payment or runs twice, whatever its own response is.
-pub async fn assert_harmless(proxy: SocketAddr, bootstrap: Value, service: &Service, which: Cases) {
+pub async fn assert_harmless(proxy: SocketAddr, bootstrap: Value, service: &Service) {
     let mut faults = Vec::new();
 
     for (case, _) in on_plain_envoy(bootstrap, service).await {
-        if which == Cases::Requests && case.answer.is_some() {
-            continue;
-        }
-
         let trial = Trial::run(proxy, service, &case).await;
         faults.extend(trial.faults.iter().map(|fault| format!("{case}: {fault}")));
     }
