@@ -11,7 +11,7 @@ use testkit::files::{files, make_targets, project, read};
 use testkit::{FakeService, Pace, Redis, deep_merge, default_plugin, first_payment};
 
 use crate::build::{Build, NEWEST, VERSIONS};
-use crate::fixture::{Facts, assert_kept, command, fixture, report_of};
+use crate::fixture::{Facts, assert_kept, command, report_of};
 
 /// A plugin configuration on Redis whose one rule has these settings.
 fn plugin(settings: &Value) -> String {
@@ -314,10 +314,13 @@ async fn every_released_make_target_and_shipped_path_exists() {
 /// program.rs uses the library's stable paths.
 #[tokio::test]
 async fn a_program_against_the_library_prints_what_it_printed_with_the_release() {
-    let record = async |_| report_of(NEWEST, "program.rs");
+    let observe = async |build| {
+        let report = match build {
+            Build::Today => crate::program::report(),
+            Build::Released(version) => report_of(version, "program.rs"),
+        };
+        report.lines().map(str::to_owned).collect()
+    };
 
-    assert_eq!(
-        crate::program::report(),
-        fixture(NEWEST, "program", record).await
-    );
+    assert!(assert_kept(NEWEST, "program", observe).await > 5);
 }

@@ -28,7 +28,8 @@ impl Attributes for Tenant {
     }
 }
 
-/// Describes what the library makes of a wrong configuration, four requests and a response.
+/// Describes what the library makes of a wrong configuration, four requests, each rule and a
+/// response.
 pub fn report() -> String {
     let config: Config = load(CONFIGURATION.as_bytes()).unwrap();
     let errors: ConfigErrors = load(br#"{"store": {"shared_data": {}}}"#).unwrap_err();
@@ -42,6 +43,13 @@ pub fn report() -> String {
         lines.push(format!(
             "{method} {path}: {}",
             identify(&config, method, path)
+        ));
+    }
+
+    for rule in &config.rules {
+        lines.push(format!(
+            "{} keeps a failure for {:?}",
+            rule.name, rule.failed_ttl
         ));
     }
 
