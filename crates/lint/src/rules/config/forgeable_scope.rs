@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use envoy_config::run::forwarded_names;
-use envoy_config::scope_parts;
-use idempotency::config::{Config, Mode, Rule, ScopePart};
+use envoy_config::{SUBJECT, caller_headers, has_authorization, has_subject};
+use idempotency::config::{Config, Rule};
 use idempotency_manifest::{FileKind, Filter, Manifest, Node};
 use idempotency_model::envoy::{FilterPosition, Listener};
 use idempotency_model::meaning::{HeaderOrigin, PrecedingFilters};
@@ -16,9 +16,6 @@ use idempotency_model::meaning::{HeaderOrigin, PrecedingFilters};
 use super::rules::RuleWarnings;
 use crate::codes::Code;
 use crate::report::Report;
-
-/// The claim that names one caller. Several callers may share any other, such as a tenant.
-const SUBJECT: &str = "sub";
 
 const ACCEPT: &str =
     "accept this with the comment `# validate --allow scope-forgeable` in Envoy's file";
@@ -53,7 +50,7 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
     let is_exposed = |rule: &Rule| !proven.contains(rule.name.as_str());
 
     for header in &headers {
-        let is_reader = |rule: &Rule| is_exposed(rule) && headers_of(rule).contains(header);
+        let is_reader = |rule: &Rule| is_exposed(rule) && caller_headers(rule).contains(header);
         let Some(index) = config.rules.iter().position(|rule| is_reader(rule)) else {
             continue;
         };
@@ -105,7 +102,7 @@ fn rules_that_prove_callers<'c>(
         add(&has_subject);
 
         for header in headers {
-            let is_reader = |rule: &Rule| headers_of(rule).contains(header);
+            let is_reader = |rule: &Rule| caller_headers(rule).contains(header);
             if way.has_claim(header, SUBJECT, is_reader) {
                 add(&is_reader);
             }
@@ -214,7 +211,7 @@ pub fn check_public_address(
     let is_exposed = |rule: &Rule| !has_subject(rule) && !has_authorization(rule);
 
     for header in scope_headers(config) {
-        let is_reader = |rule: &Rule| is_exposed(rule) && headers_of(rule).contains(&header);
+        let is_reader = |rule: &Rule| is_exposed(rule) && caller_headers(rule).contains(&header);
         let Some(index) = config.rules.iter().position(|rule| is_reader(rule)) else {
             continue;
         };
@@ -259,46 +256,6 @@ fn scope_headers(config: &Config) -> BTreeSet<String> {
     config
         .rules
         .iter()
-        .flat_map(|rule| headers_of(rule))
+        .flat_map(|rule| caller_headers(rule))
         .collect()
-}
-
-/// The headers, in lower case, that name the caller of an enforced rule. A credential is meant to
-/// come from the client.
-fn headers_of(rule: &Rule) -> Vec<String> {
-    if rule.mode != Mode::Enforce {
-        return Vec::new();
-    }
-
-    scope_parts(rule)
-        .iter()
-        .filter(|part| !part.is_credential())
-        .filter_map(header_of)
-        .map(str::to_ascii_lowercase)
-        .collect()
-}
-
-fn has_subject(rule: &Rule) -> bool {
-    let mut parts = scope_parts(rule).iter();
-
-    parts.any(|part| matches!(part, ScopePart::JwtClaim { claim, .. } if claim == SUBJECT))
-}
-
-fn has_authorization(rule: &Rule) -> bool {
-    scope_parts(rule).contains(&ScopePart::Authorization)
-}
-
-fn header_of(part: &ScopePart) -> Option<&str> {
-    if let ScopePart::Header(name) = part {
-        return Some(name);
-    }
-
-    if let ScopePart::Property(path) = part
-        && let [request, headers, name] = path.as_slice()
-        && request == "request"
-        && headers == "headers"
-    {
-        return Some(name);
-    }
-    None
 }
