@@ -8,7 +8,7 @@ from checks import expect, until
 from guide import CLONE
 from load import await_new_order, expect_all_paid_once, steady_orders
 from machine import Machine
-from payments import ADMIN_PORT, expect_one_run, new_key, running_payments, send
+from payments import ask_admin, expect_one_run, new_key, running_payments, send
 from unit_cases import expect_recovery, expect_refusal
 
 DROP_INS = "/etc/systemd/system/shop.service.d"
@@ -55,11 +55,11 @@ def a_bad_deploy_fails_no_order(machine: Machine) -> str:
 def a_stop_waits_for_payments_and_leaves_no_pause(machine: Machine) -> str:
     with running_payments(machine) as responses:
         machine.run("systemctl stop --no-block shop")
-        until("payments are paused", pauses)
-        expect(send("GET", "/healthz", {}).status == 200, f"the pause {pauses()} refuses other requests too")
+        until("payments are paused", lambda: pauses(machine))
+        expect(send("GET", "/healthz", {}).status == 200, f"the pause {pauses(machine)} refuses other requests too")
     await_state(machine, "inactive")
 
-    expect(not pauses(), f"a stopped unit has left {pauses()}")
+    expect(not pauses(machine), f"a stopped unit has left {pauses(machine)}")
     for key, response in responses.items():
         expect_one_run(machine, key, response)
     machine.run("systemctl start shop")
@@ -70,12 +70,12 @@ def a_unit_that_has_failed_for_good_leaves_no_pause(machine: Machine) -> str:
     start_limit = f"{DROP_INS}/start-limit.conf"
     machine.path(start_limit).write_text("[Unit]\nStartLimitIntervalSec=1h\nStartLimitBurst=2\n")
     machine.run(f"systemctl daemon-reload; systemctl reset-failed shop; touch {BROKEN}; systemctl restart --no-block shop")
-    until("payments are paused", pauses)
+    until("payments are paused", lambda: pauses(machine))
 
     key = new_key()
     expect_refusal(machine, key)
     await_state(machine, "failed")
-    expect(not pauses(), f"a failed unit has left {pauses()}")
+    expect(not pauses(machine), f"a failed unit has left {pauses(machine)}")
     count = crashes(machine)
 
     machine.run(f"rm {BROKEN} {start_limit}; systemctl daemon-reload; systemctl reset-failed shop; systemctl start shop")
@@ -83,9 +83,9 @@ def a_unit_that_has_failed_for_good_leaves_no_pause(machine: Machine) -> str:
     return f"systemd gave up after {count} crashes"
 
 
-def pauses() -> list[str]:
+def pauses(machine: Machine) -> list[str]:
     """The runtime keys that pause requests, of either kind."""
-    entries = json.loads(send("GET", "/runtime", {}, ADMIN_PORT).body)["entries"]
+    entries = json.loads(ask_admin(machine, "/runtime"))["entries"]
     return [key for key, entry in entries.items() if entry["final_value"] == "100"]
 
 

@@ -19,6 +19,8 @@ SETTINGS = "/etc/envoy-idempotency/settings/idempotency.yaml"
 # The machine's folder with deploy/, and the folder in which the reader begins.
 CLONE = "/opt"
 FIRST_FOLDER = "/root"
+# The reader's files are private, unless a step of the page opens them.
+UMASK = "umask 077\n"
 
 
 class Units(NamedTuple):
@@ -40,6 +42,7 @@ def follow(machine: Machine, store: str, units: Units) -> None:
         start_postgres(machine)
 
     machine.path(f"{FIRST_FOLDER}/envoy.yaml").write_text(block("test: save envoy.yaml"))
+    machine.run("chmod 600 envoy.yaml", FIRST_FOLDER)
     for script in [
         block("test: run", "> password"),
         block(f"test/{store}: run", "idempotency init"),
@@ -47,7 +50,7 @@ def follow(machine: Machine, store: str, units: Units) -> None:
         block("test: run", "s/mode: shadow/mode: enforce/"),
         block("systemd: files", page=units.page),
     ]:
-        machine.run(script, FIRST_FOLDER)
+        machine.run(UMASK + script, FIRST_FOLDER)
 
     install_unit(machine, store, units)
     if units == TWO_UNITS:
@@ -57,7 +60,7 @@ def follow(machine: Machine, store: str, units: Units) -> None:
 
 
 def install_unit(machine: Machine, store: str, units: Units) -> None:
-    machine.run(block("systemd: unit", page=units.page).replace("postgresql.service", STORE_UNITS[store]), CLONE)
+    machine.run(UMASK + block("systemd: unit", page=units.page).replace("postgresql.service", STORE_UNITS[store]), CLONE)
 
 
 def installed_units(machine: Machine) -> Units:
@@ -69,7 +72,7 @@ def installed_store(machine: Machine) -> str:
 
 
 def protect_and_restart(machine: Machine) -> None:
-    machine.run(block("systemd: apply", page=installed_units(machine).page))
+    machine.run(UMASK + block("systemd: apply", page=installed_units(machine).page))
     await_service()
 
 

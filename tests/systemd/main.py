@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import drop_in_cases
 import guide
+import private_cases
 import unit_cases
 from checks import Failure
 from machine import GUEST_FILES, Machine, isolate_this_process, new_machine
@@ -32,10 +33,13 @@ TARGETS = {
         "postgres",
         guide.RUN,
         [
+            private_cases.only_root_can_use_the_files_and_the_socket,
+            private_cases.run_can_write_to_its_state_folder,
+            private_cases.a_missing_token_stops_only_the_store_service,
             *WITH_EACH_STORE,
             *WITH_RUN,
             unit_cases.a_restart_of_envoy_applies_a_new_store_limit,
-            unit_cases.the_options_of_run_reach_the_store_service,
+            unit_cases.the_options_of_run_open_its_probes,
             unit_cases.envoy_starts_while_the_database_is_down,
             unit_cases.a_new_password_blocks_no_payment_and_works_after_the_restart_of_run,
         ],

@@ -12,7 +12,7 @@ from checks import expect, until
 from machine import Machine
 
 ENVOY_PORT = 10000
-ADMIN_PORT = 9901
+ADMIN_SOCKET = "/run/envoy-idempotency/admin.sock"
 NO_RESPONSE = 0
 
 
@@ -29,6 +29,10 @@ def send(method: str, path: str, headers: dict[str, str], port: int = ENVOY_PORT
             return Response(response.status, response.read().decode())
         except (OSError, http.client.HTTPException) as error:
             return Response(NO_RESPONSE, str(error))
+
+
+def ask_admin(machine: Machine, path: str) -> str:
+    return machine.run(f"curl -fsS --unix-socket {ADMIN_SOCKET} http://localhost{path}")
 
 
 def new_key() -> str:

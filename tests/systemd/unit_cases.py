@@ -23,8 +23,8 @@ from guide import (
 from load import await_new_order, expect_all_paid_once, steady_orders
 from machine import Machine
 from payments import (
-    ADMIN_PORT,
     NO_RESPONSE,
+    ask_admin,
     await_service,
     expect_one_run,
     new_key,
@@ -35,7 +35,7 @@ from payments import (
 )
 
 STORE_SERVICE = "envoy-idempotency-store.service"
-STORE_SERVICE_ADMIN_PORT = 9001
+PROBES_PORT = 9001
 DATABASE = STORE_UNITS["postgres"]
 OLD_PASSWORD = "/run/old-password"
 
@@ -82,7 +82,7 @@ def a_restart_of_envoy_applies_a_new_store_limit(machine: Machine) -> str:
 
     for key, response in responses.items():
         expect_one_run(machine, key, response)
-    until("the store service has the new limit", lambda: f"store_bytes_limit: {limit}\n" in send("GET", "/stats", {}, ADMIN_PORT).body)
+    until("the store service has the new limit", lambda: f"store_bytes_limit: {limit}\n" in ask_admin(machine, "/stats"))
     return f"{len(responses)} running payments replayed"
 
 
@@ -181,12 +181,13 @@ def a_signal_for_the_logs_restarts_nothing(machine: Machine) -> str:
     return f"{' and '.join(children)} kept running"
 
 
-def the_options_of_run_reach_the_store_service(machine: Machine) -> str:
+def the_options_of_run_open_its_probes(machine: Machine) -> str:
     options = re.findall(r"`(RUN_OPTIONS=.*?)`", (ROOT / REFERENCE).read_text())[0]
     machine.run(f"(umask 077; echo '{options}' > /etc/envoy-idempotency/environment)")
     protect_and_restart(machine)
 
-    until("the store service is ready", lambda: send("GET", "/readyz", {}, STORE_SERVICE_ADMIN_PORT).status == 200)
+    until("Envoy and the store service are ready", lambda: send("GET", "/readyz", {}, PROBES_PORT).status == 200)
+    expect("envoy_server_live" in send("GET", "/metrics", {}, PROBES_PORT).body, "Envoy's metrics are missing")
     key = new_key()
     expect_one_run(machine, key, pay(key))
     return f"with {options}"

@@ -60,7 +60,11 @@ impl Shop {
         let mut bootstrap =
             parse_yaml(&edit(&output, "idempotency.wasm", module.to_str().unwrap()));
         move_cluster(&mut bootstrap, "shop", service.addr());
-        let envoy = Envoy::shipped(bootstrap).native(false).workers(2);
+        let token = read(folder.path().join("store-token"));
+        let envoy = Envoy::shipped(bootstrap)
+            .native(false)
+            .workers(2)
+            .env("IDEMPOTENCY_STORE_TOKEN", token.trim());
 
         let front = Front::Protect {
             envoy: Box::new(envoy.start().await),

@@ -34,6 +34,7 @@ fn envoy_accepts_the_output_for_each_store_and_only_the_mode_must_change_to_enfo
         process::run(
             envoy
                 .args(["--mode", "validate"])
+                .env("IDEMPOTENCY_STORE_TOKEN", "unused")
                 .current_dir(folder.0.path()),
         );
     }
@@ -160,7 +161,7 @@ fn the_admin_settings_fill_only_what_is_missing_and_safe() {
             "admin: {{ address: {{ socket_address: {{ address: '{host}', port_value: 9000 }} }} }}"
         )
     };
-    let default_address = json!("127.0.0.1:9901");
+    let default_address = json!("unix:admin.sock");
 
     // What the bootstrap has, the admin address that `init` adds, and whether it adds an admin
     // layer.
@@ -207,15 +208,13 @@ fn init_says_why_it_leaves_the_pause_off() {
 
 #[test]
 fn new_ports_do_not_collide_with_a_listener_or_a_service() {
-    // The admin interface defaults to port 9901, which the second listener has. The store service
-    // defaults to 9000, to which this edit moves the shop's service.
+    // The store service defaults to port 9000, to which this edit moves the shop's service.
     let folder = Folder::with(&edit(&with_second_listener(), "3000", "9000"));
 
     let settings = folder.settings(&format!(
         "{POSTGRES} {PAYMENTS} --listener ingress --listener 9901"
     ));
 
-    assert_eq!(settings["envoy"]["admin"], "127.0.0.1:9902");
     assert_eq!(settings["envoy"]["store_service"], "127.0.0.1:9001");
     assert_eq!(settings["envoy"]["listeners"], json!(["ingress", "9901"]));
     folder.protect();
@@ -230,7 +229,7 @@ fn the_options_of_the_store_become_settings() {
         ),
         (
             "--redis 127.0.0.1:1,127.0.0.1:2 --sentinel main --redis-password-file secret",
-            "{ store: ['redis://127.0.0.1:1', 'redis://127.0.0.1:2'], sentinel: main, store_password_file: secret, store_service: '127.0.0.1:9000' }",
+            "{ store: ['redis://127.0.0.1:1', 'redis://127.0.0.1:2'], sentinel: main, store_password_file: secret, store_service: '127.0.0.1:9000', store_token_file: store-token }",
         ),
         (
             &format!("{POSTGRES} --store-limit 2GiB"),

@@ -1,5 +1,7 @@
 //! What `run` starts, and what it refuses to start.
 
+mod private;
+
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 

@@ -6,6 +6,7 @@ use std::io::{ErrorKind, Write as _};
 use idempotency_manifest::Node;
 
 use super::Args;
+use super::envoy::private::write_token;
 use crate::exit::Failure;
 
 /// The settings that follow from `--rate`.
@@ -39,7 +40,9 @@ pub fn write(args: &Args, yaml: &str) -> Result<(), Failure> {
             } else {
                 Failure::usage(format!("{name}: {error}"))
             }
-        })
+        })?;
+
+    write_token(&args.file, yaml)
 }
 
 /// `yaml` is what would have been written.

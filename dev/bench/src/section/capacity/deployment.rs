@@ -72,7 +72,11 @@ impl Folder {
         // Envoy doesn't start in this folder.
         replace_text(&mut bootstrap, MODULE, &self.file(MODULE).to_string_lossy());
         move_cluster(&mut bootstrap, "shop", self.upstream);
-        let builder = Envoy::shipped(bootstrap).native(false).workers(WORKERS);
+        let mut builder = Envoy::shipped(bootstrap).native(false).workers(WORKERS);
+        if store_service.is_some() {
+            let token = fs::read_to_string(self.file("store-token"))?;
+            builder = builder.env("IDEMPOTENCY_STORE_TOKEN", token.trim());
+        }
 
         Ok(Deployment {
             envoy: wait(builder.start()),

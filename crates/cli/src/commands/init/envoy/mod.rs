@@ -1,6 +1,7 @@
 //! `idempotency init --envoy`: the file with which `protect` adds the filter to a user's own Envoy.
 
 mod claims;
+pub mod private;
 mod section;
 mod store;
 
@@ -97,7 +98,7 @@ fn preamble(
     let of_store = std::mem::take(&mut preamble.envoy);
     preamble.envoy = section::files(args, bootstrap);
     preamble.envoy.extend(of_store);
-    preamble.envoy.extend(section::admin(survey));
+    preamble.envoy.extend(section::admin(args, survey));
     preamble.is_shadow = args.is_shadow();
     preamble.has_several_listeners = args.listener.len() > 1;
     Ok(preamble)

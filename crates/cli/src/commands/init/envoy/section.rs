@@ -6,10 +6,9 @@ use envoy_config::starter::RunSetting;
 use idempotency_insert::{Admin, Survey};
 use serde_json::{Value, json};
 
+use super::private;
 use crate::commands::init::Args;
 use crate::last_output::ownership::unused_output_name;
-
-const ADMIN_PORT: u16 = 9901;
 
 pub const fn setting(name: &'static str, value: Value, about: &'static str) -> RunSetting {
     RunSetting { about, name, value }
@@ -36,16 +35,11 @@ pub fn files(args: &Args, bootstrap: &Path) -> Vec<RunSetting> {
 }
 
 /// The admin interface and its runtime layer, where the bootstrap lacks them.
-pub fn admin(survey: &Survey) -> Vec<RunSetting> {
+pub fn admin(args: &Args, survey: &Survey) -> Vec<RunSetting> {
     let mut settings = Vec::new();
 
     if survey.admin == Admin::Absent {
-        settings.push(setting(
-            "admin",
-            json!(unused_address(survey, ADMIN_PORT)),
-            "The address of Envoy's admin interface, which you need for metrics and to drain Envoy at a stop.\n\
-             Keep it private, because anyone who can reach it can stop Envoy.",
-        ));
+        settings.push(private::admin_setting(&args.file));
     }
     if survey.admin != Admin::Exposed && !survey.has_admin_layer {
         settings.push(setting(

@@ -12,6 +12,7 @@ use idempotency_options::{StoreOptions, StoreSettings};
 use idempotency_sql_store::ServerKind;
 use serde_json::json;
 
+use super::private;
 use super::section::{setting, unused_address};
 use crate::commands::init::{Args, MAX_RECORDS};
 use crate::exit::Failure;
@@ -55,6 +56,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
             "Envoy reaches the store through the store service, which listens at this address.\n\
              `idempotency run` starts it. If you start Envoy yourself, also start `idempotency serve-store`.",
         ));
+        preamble.envoy.push(private::token_setting(&args.file));
     }
 
     if let Some(limit) = &options.store_limit {
