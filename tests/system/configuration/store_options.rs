@@ -73,7 +73,7 @@ const OF_FILES: &[Case] = &[
     ("init - --scope shared --upstream NOWHERE --redis REDIS --redis-ca own", "redis_ca: \"own\""),
     ("init - --scope shared --upstream NOWHERE --redis REDIS --redis-client-cert one --redis-client-key own", "redis_client_key: \"own\""),
     ("init - --scope shared --upstream NOWHERE --redis REDIS --sentinel primary", "can't ask Sentinels"),
-    ("IDEMPOTENCY_STORE_URL=own.db init - --upstream NOWHERE", "IDEMPOTENCY_STORE_URL: has no effect"),
+    ("IDEMPOTENCY_STORE_URL=own.db init - --scope shared --upstream NOWHERE", "IDEMPOTENCY_STORE_URL: has no effect"),
     ("validate --json memory.yaml --redis REDIS", NOT_IN_MEMORY),
     ("validate --json memory.yaml --store own.db", NOT_IN_MEMORY),
     ("validate envoy.yaml --redis REDIS", "--redis has no effect"),

@@ -101,8 +101,8 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     assert!(running.ask(&keyless).await.ran());
 
     assert_uncovered_requests_need_no_token(&running, &service, &of_another_signer).await;
-    assert_only_a_put_with_a_key_needs_a_token(&running, &service, &token).await;
     assert_output_has_the_reason_but_no_token(&running, &token).await;
+    assert_only_a_put_with_a_key_needs_a_token(&running, &service, &token).await;
 }
 
 async fn assert_only_a_put_with_a_key_needs_a_token(

@@ -73,7 +73,7 @@ fn each_mistake_gets_one_line_without_a_secret() {
         (&["--redis", &redis, "--sentinel", "main"], "", exit::USAGE, "can't ask Sentinels"),
         (&["--redis", &redis, "--redis", &redis], "", exit::USAGE, "give one address"),
         (&["--redis-user", "idem"], "", exit::USAGE, "add --redis URL"),
-        (&["--console"], "", exit::USAGE, "--console: it can't read the records in Envoy's memory: add --store records.db"),
+        (&["--console", "--store=embedded"], "", exit::USAGE, "--console: it can't read the records in Envoy's memory: add --store records.db"),
         (&["--redis", &redis, "--console", &busy], "other", exit::USAGE, "choose another port with --console"),
         (&["--config", &repeated], "", exit::USAGE, "line 1: rules[0].name"),
         (&["--config", &native], "", exit::USAGE, "name the server with --redis URL"),

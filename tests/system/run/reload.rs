@@ -40,7 +40,11 @@ async fn assert_reload_fails(running: &Running, reason: &str, change: impl FnOnc
 async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothing() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);
-    let mut running = Running::start(&url(&service), &["--config", &file, "--json"]).await;
+    let mut running = Running::start(
+        &url(&service),
+        &["--config", &file, "--store=embedded", "--json"],
+    )
+    .await;
     // An atomic change of the file, by a rename.
     let replace = |text: &str| std::fs::rename(scratch.put("draft", text), &file).unwrap();
 
@@ -157,7 +161,11 @@ fn assert_all_warnings_are_about_rules(running: &Running) {
 async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);
-    let running = Running::start(&url(&service), &["--config", &file, "--json"]).await;
+    let running = Running::start(
+        &url(&service),
+        &["--config", &file, "--store=embedded", "--json"],
+    )
+    .await;
     let write = |text: &str| std::fs::write(&file, text).unwrap();
     let (key, payment) = new_payment("/pay");
     let first = running.ask(&payment).await;

@@ -121,7 +121,8 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
     ];
 
     let authority = format!("localhost:{}", service.port);
-    let arguments = [arguments.as_flattened(), &["--console"]].concat();
+    // `--timeout` shortens the time for which a request waits for a good certificate.
+    let arguments = [arguments.as_flattened(), &["--console", "--timeout=3s"]].concat();
     let running = Running::start_with(&format!("https://{authority}"), &arguments, |command| {
         command
             .env("SSL_CERT_FILE", &roots)
@@ -161,10 +162,11 @@ async fn assert_certificates_are_refused(
         .await;
 }
 
-/// The service has got exactly one request, with its own name in the handshake and in `Host`.
+/// The service has got exactly one payment, with its own name in the handshake and in `Host`.
 fn assert_one_request_named_the_service(service: &Service, authority: &str) {
-    let [(name, head)] =
-        <[_; 1]>::try_from(service.requests.try_iter().collect::<Vec<_>>()).unwrap();
+    let requests = service.requests.try_iter();
+    let payments = requests.filter(|(_, head)| !head[0].starts_with("OPTIONS "));
+    let [(name, head)] = <[_; 1]>::try_from(payments.collect::<Vec<_>>()).unwrap();
     assert_eq!(name.as_deref(), Some("localhost"));
     assert!(head.contains(&format!("host: {authority}")), "{head:?}");
 }
