@@ -24,7 +24,8 @@ WITH_NATIVE_HOOKS := ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/test-ho
 with_precompiled = ENVOY_PATH=$$(scripts/precompiled_envoy.py "$(IDEMPOTENCY_WASM)" $(1))
 WITH_PRECOMPILED := $(call with_precompiled)
 WITH_PRECOMPILED_HOOKS := $(call with_precompiled,"$(IDEMPOTENCY_TEST_WASM)")
-WITH_PRECOMPILED_RELEASES := $(call with_precompiled,target/released/*/idempotency.wasm)
+RELEASED_MODULE := $(CURDIR)/target/released/0.11.0/idempotency.wasm
+WITH_PRECOMPILED_RELEASE := $(call with_precompiled,"$(RELEASED_MODULE)")
 # Tests that wait for processes leave cores idle, so one more of them runs at a time.
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc 2>/dev/null || echo 1) + 1)))
 
@@ -76,10 +77,10 @@ cluster-test: ## follow the guides on a cluster with Istio or Envoy Gateway; CON
 	@python3 -B tests/cluster/main.py --context '$(CONTEXT)' --images '$(or $(IMAGES),dist/images)' \
 	    $(if $(ONLY_SOME_CASES),,--released '$(or $(RELEASED),$(RELEASED_IMAGES))') $(ARGS)
 
-# The chart and the images of 0.7.0. They are built outside the checkout, whose .cargo/config.toml Cargo would apply.
-RELEASED_IMAGES := target/released-images-0.7.0
+# The chart and the images of 0.11.0. They are built outside the checkout, whose .cargo/config.toml Cargo would apply.
+RELEASED_IMAGES := target/released-images-0.11.0
 $(RELEASED_IMAGES):
-	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; git archive f88a1229 | tar --extract --directory "$$source"; \
+	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; git archive 27851234 | tar --extract --directory "$$source"; \
 	env -u IDEMPOTENCY_MODULE -u MAKEFLAGS make -C "$$source" images; mkdir -p target; mv "$$source/dist/images" $@
 
 .PHONY: browser-test
@@ -97,13 +98,14 @@ overload: setup setup-redis build build-tests ## run the overload tests on both 
 	    $(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=$$host $(CARGO_TEST) --test e2e -- $(or $(ARGS),overload::) --test-threads 1; \
 	done
 
+# The released module lets the router retry under the chart's default values, so that test of the mesh is left out.
 .PHONY: compat
-compat: compat-tools setup build ## run the released versions beside today's module, and swap them for it
+compat: compat-tools setup build ## run the newest release beside today's build, upgrade it, and roll back
 	@scripts/require.sh curl
 	@scripts/build-releases.sh
-	@$(WITH_PRECOMPILED_RELEASES) $(CARGO_TEST) --test compat -- $(ARGS)
-	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASES) TRANSITIONS_OLD_MODULE=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(TRANSITIONS))
-	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASES) IDEMPOTENCY_WASM=$(CURDIR)/target/released/0.6.0/idempotency.wasm $(CARGO_TEST) --test mesh -- backstop:: losses:: --skip dry_run::)
+	@$(WITH_PRECOMPILED_RELEASE) $(CARGO_TEST) --test compat -- $(ARGS)
+	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASE) TRANSITIONS_OLD_MODULE=$(RELEASED_MODULE) $(TRANSITIONS))
+	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASE) IDEMPOTENCY_WASM=$(RELEASED_MODULE) $(CARGO_TEST) --test mesh -- backstop:: losses:: --skip dry_run:: --skip with_the_default_values)
 
 .PHONY: transitions
 transitions: setup setup-redis build ## edit, restart and roll back two Envoys under load; SEED=… MINUTES=0
