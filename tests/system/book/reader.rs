@@ -33,7 +33,7 @@ const COMMAND: &str = r#"#!/usr/bin/env bash
 case " $* " in
 ' init'*' --envoy'*)
   "$REAL_COMMAND" "$@" || exit
-  exec sed -i 's/:990[1]/:9901/; s/:900[0]/:9000/' idempotency.yaml ;;
+  exec sed -i 's/:900[0]/:9000/' idempotency.yaml ;;
 *' --listen'*) ;;
 ' init'*' --upstream'*) set -- "$@" --listen 127.0.0.1:10000 ;;
 ' run '*) grep -qsE '^( *listen|envoy):' idempotency.yaml -- "$@" || set -- "$@" --listen 127.0.0.1:10000 ;;

@@ -15,6 +15,8 @@ pub const DROP_IN: &str = "deploy/restart/pause-payments.conf";
 
 /// The page's address of Envoy's admin interface, which the tests replace.
 pub const ADMIN: &str = "127.0.0.1:9901";
+/// The same in the calls of the script.
+const ADMIN_SOCKET: &str = "unix:/run/envoy-idempotency/admin.sock";
 /// The page's address of the service, which the tests replace.
 pub const SERVICE: &str = "127.0.0.1:3000";
 
@@ -32,7 +34,8 @@ pub fn block(name: &str) -> String {
 
 /// Returns a block that calls the script, as the reader with this front would type it.
 pub fn command_for(name: &str, front: &Front) -> String {
-    let command = replaced(&block(name), &[(ADMIN, &front.admin().to_string())]);
+    let admin = format!("http://{}", front.admin());
+    let command = replaced(&block(name), &[(ADMIN_SOCKET, &admin)]);
 
     if front.is_run() {
         replaced(&command, &[("--cluster shop", "")])
