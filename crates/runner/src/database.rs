@@ -4,19 +4,25 @@
 use std::path::Path;
 use std::time::Duration;
 
-use idempotency_sql_store::{Engine, Location, Opened, Purpose};
+use idempotency_sql_store::{Engine, Location, Marker, Opened, Purpose};
 use idempotency_store_service::Local;
 
 use crate::error::Error;
+use crate::journal::digest;
+use crate::state::state_folder;
 
 /// How long a drop waits for the database to close. Acknowledged writes are safe even if it
 /// doesn't.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Enough to tell the stores of one folder apart.
+const MARKER_DIGITS: usize = 16;
 
 pub struct Database {
     pub location: Location,
     /// Whether it was created at this start.
     pub is_new: bool,
+    /// Whether it was gone at this start.
+    pub is_lost: bool,
     /// The size beyond which no new key is claimed.
     pub size_limit: Option<u64>,
     /// The ways in which it can lose records, each as a sentence about "it".
@@ -26,19 +32,26 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens or creates the database.
-    pub(crate) fn open(options: &idempotency_options::Database) -> Result<Self, Error> {
+    /// Opens the database, or creates it if its address has never had one. `settings` is the
+    /// configuration file, if there is one.
+    pub(crate) fn open(
+        options: &idempotency_options::Database,
+        settings: Option<&Path>,
+    ) -> Result<Self, Error> {
         let location = options.location.clone();
+        let marker = store_marker(&location, settings.and_then(Path::parent));
         let size_limit = options.size_limit;
         let Opened {
             engine,
             is_new,
+            is_lost,
             risks,
-        } = location.serve(Purpose::Run, size_limit)?;
+        } = location.serve_marked(Purpose::Run, size_limit, marker)?;
 
         Ok(Self {
             location,
             is_new,
+            is_lost,
             size_limit,
             risks,
             engine: Some(engine),
@@ -75,4 +88,19 @@ impl Drop for Database {
             engine.close(CLOSE_TIMEOUT);
         }
     }
+}
+
+/// The file which says that this address has had a store. It is in the folder of the settings, or
+/// in the state folder if there are no settings or their folder is read-only.
+pub fn store_marker(location: &Location, settings_folder: Option<&Path>) -> Marker {
+    let address = location.to_string();
+    let digest = digest(address.as_bytes());
+    let name = format!(".idempotency-store-{digest:.MARKER_DIGITS$}");
+
+    let folders = settings_folder
+        .map(Path::to_owned)
+        .into_iter()
+        .chain(state_folder());
+    let places = folders.filter_map(|folder| std::path::absolute(folder.join(&name)).ok());
+    Marker::new(address, places.collect())
 }

@@ -12,7 +12,7 @@
 //! 5. `supervisor` waits for Envoy's start, gives it each change of the file, and drains it after a
 //!    signal.
 //! 6. `journal` notes each configuration in the store, so that a later start can compare its own
-//!    with it.
+//!    with it. `refusals` stops a start that would hide those records.
 //!
 //! For settings with the section `envoy`, [`run_own_envoy`] starts the output of `protect` instead.
 //!
@@ -39,6 +39,7 @@ mod plugin;
 mod probes;
 mod records;
 mod redis;
+mod refusals;
 mod settle;
 mod signals;
 mod state;
@@ -52,17 +53,20 @@ use idempotency_options::{RedisLogin, Settings, Store};
 
 pub use crate::access_log::{Contact, Request};
 use crate::console::ReservedConsole;
-pub use crate::database::Database;
+pub use crate::database::{Database, store_marker};
 use crate::envoy::Envoy;
 use crate::envoy_files::EnvoyFiles;
 pub use crate::error::{Error, ErrorKind};
 pub use crate::event::{Event, Reporter, Started, Work};
+use crate::journal::Journal;
+pub use crate::journal::{Note, OwnConfiguration, describe_note_failure};
 pub use crate::options::Options;
 pub use crate::own_envoy::{DrainOptions, Notice, OwnEnvoy, StoreServiceOptions, run_own_envoy};
 use crate::plugin::Plugin;
 use crate::probes::Probes;
 use crate::records::Records;
 pub use crate::redis::{Redis, RedisPrimaries};
+pub use crate::refusals::ALLOWABLE;
 use crate::settle::PreparedSettle;
 pub use crate::signals::Signals;
 pub use crate::state::state_folder;
@@ -111,6 +115,9 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     let redis = setup.redis.as_ref();
     let plugin = Plugin::load(&options.config, &setup)?;
     acl::check(redis, &plugin.config)?;
+    if let Some(redis) = redis {
+        refusals::check_redis(options, redis)?;
+    }
 
     let records = |option| Records::find(option, redis, options.database(), &plugin);
     let settle = match &proxy.settle {
@@ -128,8 +135,9 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
 
     // After all checks, so that a start that fails leaves no new file.
     if let Some(database) = options.database() {
-        setup.database = Some(Database::open(database)?);
+        setup.database = Some(Database::open(database, options.config_path.as_deref())?);
     }
+    refusals::check_scope(options, &Journal::for_run(options, redis), &plugin)?;
 
     // From here on there is something to clean up, so a signal must not end the process.
     let signals = Signals::register()?;

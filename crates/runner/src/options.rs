@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use idempotency_lint::Code;
 use idempotency_manifest::File;
 use idempotency_options::{Database, Proxy, Settings, Store};
 
@@ -13,11 +14,18 @@ pub struct Options {
     pub config: File,
     /// Where `config` is from, to apply its changes. `None` if it was made from arguments.
     pub config_path: Option<PathBuf>,
+    /// The codes of `--allow`.
+    pub allow: Vec<String>,
     /// The filter as a Wasm module.
     pub module: &'static [u8],
 }
 
 impl Options {
+    pub(crate) fn allows_changed_scope(&self) -> bool {
+        let code = Code::ChangedScope.name();
+        self.allow.iter().any(|allowed| allowed == code)
+    }
+
     pub(crate) const fn database(&self) -> Option<&Database> {
         if let Store::Database(database) = &self.settings.store {
             Some(database)

@@ -1,4 +1,4 @@
-//! Access to the records, for the console and for `settle`.
+//! Access to the records, for the console, for `settle` and for the journal.
 
 use std::time::Duration;
 
@@ -27,13 +27,7 @@ impl Records {
         database: Option<&Database>,
         plugin: &Plugin,
     ) -> Result<Self, Error> {
-        let in_redis = redis.map(|redis| Store::Redis(Box::new(redis.store.clone())));
-        let in_database = database.map(|database| Store::Database {
-            location: database.location.clone(),
-            timeout: TIMEOUT,
-        });
-
-        if let Some(store) = in_redis.or(in_database)
+        if let Some(store) = store(redis, database)
             && let Some(settings) = plugin.config.redis()
         {
             return Ok(Self {
@@ -47,4 +41,15 @@ impl Records {
              Records in memory don't move there, so retries of earlier requests run again"
         )))
     }
+}
+
+/// The store that has the records. `None` if they are in Envoy's memory.
+pub fn store(redis: Option<&Redis>, database: Option<&Database>) -> Option<Store> {
+    let in_redis = redis.map(|redis| Store::Redis(Box::new(redis.store.clone())));
+    let in_database = database.map(|database| Store::Database {
+        location: database.location.clone(),
+        timeout: TIMEOUT,
+    });
+
+    in_redis.or(in_database)
 }

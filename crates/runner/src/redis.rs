@@ -53,8 +53,7 @@ impl Redis {
         let seed = session.seed();
         check_scripts(seed)?;
 
-        let is_cluster = store.access.role == Role::ClusterNodes
-            || Info::read(seed, "cluster").get("cluster_enabled") == Some("1");
+        let is_cluster = store.access.role == Role::ClusterNodes || is_in_cluster(seed);
         if is_cluster {
             store.access.role = Role::ClusterNodes;
             session.find_shards()?;
@@ -149,6 +148,20 @@ impl Info {
             .lines()
             .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
     }
+}
+
+/// Returns the store as a cluster if its server is a node of one, which `run` needn't be told.
+pub(crate) fn with_topology(mut store: Store) -> Result<Store, Error> {
+    if store.access.role != Role::ClusterNodes
+        && is_in_cluster(Session::open_seed(store.clone())?.seed())
+    {
+        store.access.role = Role::ClusterNodes;
+    }
+    Ok(store)
+}
+
+fn is_in_cluster(node: &mut Node) -> bool {
+    Info::read(node, "cluster").get("cluster_enabled") == Some("1")
 }
 
 /// Fails unless the user may run Lua scripts on this node.

@@ -22,6 +22,7 @@ mod forgotten;
 mod history_row;
 mod key;
 mod location;
+mod marker;
 mod postgres;
 mod server;
 mod sqlite;
@@ -37,9 +38,10 @@ pub use self::forgotten::note_forgotten;
 pub use self::history_row::HistoryRow;
 pub use self::key::Key;
 pub use self::location::{Location, Opened, Purpose, URL};
+pub use self::marker::Marker;
 pub use self::postgres::{
     ASYNCHRONOUS_STANDBYS, PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA, Standbys,
 };
 pub use self::server::ServerKind;
-pub use self::sqlite::{DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};
+pub use self::sqlite::{Configurations, DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};
 pub use self::wire::{Call, encode_reply};

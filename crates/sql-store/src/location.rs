@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::backend::Backend;
 use crate::engine::{Engine, Reopen};
 use crate::error::{Error, ErrorKind};
+use crate::marker::Marker;
 use crate::postgres::{self, Postgres, Standbys};
 use crate::server::ServerKind;
 use crate::{sqlite, typo};
@@ -38,6 +39,8 @@ pub struct Opened {
     pub engine: Engine,
     /// Whether the store was created just now.
     pub is_new: bool,
+    /// Whether it is gone although it has a [`Marker`]. The engine then refuses all calls.
+    pub is_lost: bool,
     /// The ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
 }
@@ -100,13 +103,19 @@ impl Location {
         }
     }
 
+    /// Reads what [`Self::follow_configuration`] has noted, and changes nothing.
+    pub fn configurations(&self) -> Result<sqlite::Configurations, Error> {
+        match self {
+            Self::File(path) => sqlite::File::open(path, ENGINE_TIMEOUT)?.configurations(),
+            Self::Postgres(_) => Ok(sqlite::Configurations::default()),
+        }
+    }
+
     /// Connects to a store that exists, beside those that serve it.
     pub fn connect(&self, timeout: Duration) -> Result<Box<dyn Backend>, Error> {
         match self {
             Self::File(path) => Ok(Box::new(sqlite::File::open(path, timeout)?)),
-            Self::Postgres(server) => Ok(Box::new(postgres::Connection::open(
-                server, timeout, false,
-            )?)),
+            Self::Postgres(server) => Ok(Box::new(postgres::Connection::open(server, timeout)?)),
         }
     }
 
@@ -129,19 +138,39 @@ impl Location {
     /// Starts the engine. A file is served by one process at a time. Beyond `size_limit` bytes, no
     /// new key is claimed.
     pub fn serve(&self, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {
+        self.serve_marked(purpose, size_limit, Marker::default())
+    }
+
+    /// Like [`Self::serve`], but creates no store while the `marker` exists, and writes the marker
+    /// once there is a store.
+    pub fn serve_marked(
+        &self,
+        purpose: Purpose,
+        size_limit: Option<u64>,
+        marker: Marker,
+    ) -> Result<Opened, Error> {
         match self {
-            Self::File(path) => serve_file(path, purpose, size_limit),
-            Self::Postgres(server) => serve_postgres(server, purpose, size_limit),
+            Self::File(path) if marker.exists() && !path.exists() => {
+                await_lost_file(path, size_limit, marker)
+            }
+            Self::File(path) => serve_file(path, purpose, size_limit, &marker),
+            Self::Postgres(server) => serve_postgres(server, purpose, size_limit, marker),
         }
     }
 }
 
 /// Locks the file, creates it if `purpose` allows that, and starts its engine.
-fn serve_file(path: &Path, purpose: Purpose, size_limit: Option<u64>) -> Result<Opened, Error> {
+fn serve_file(
+    path: &Path,
+    purpose: Purpose,
+    size_limit: Option<u64>,
+    marker: &Marker,
+) -> Result<Opened, Error> {
     let owner = sqlite::Ownership::take(path, purpose == Purpose::Run)?;
     let file = owner.open()?;
     let is_new = owner.is_new;
-    let risks = owner.risks();
+    let mut risks = owner.risks();
+    risks.extend(marker.write().err());
 
     let reopen: Reopen = Box::new(move || Ok(Box::new(owner.open()?)));
     let engine = Engine::start(Some(Box::new(file)), reopen, size_limit)?;
@@ -150,27 +179,44 @@ fn serve_file(path: &Path, purpose: Purpose, size_limit: Option<u64>) -> Result<
     Ok(Opened {
         engine,
         is_new,
+        is_lost: false,
         risks,
     })
 }
 
+/// Starts an engine that has no file until the user accepts the loss.
+fn await_lost_file(path: &Path, size_limit: Option<u64>, marker: Marker) -> Result<Opened, Error> {
+    let mut lost = sqlite::LostFile::new(path.to_owned(), marker);
+    let reopen: Reopen = Box::new(move || Ok(Box::new(lost.open()?)));
+
+    Ok(Opened {
+        engine: Engine::start(None, reopen, size_limit)?,
+        is_new: false,
+        is_lost: true,
+        risks: Vec::new(),
+    })
+}
+
 /// Connects to the server and starts its engine. For `serve-store`, a server that is unavailable is
-/// no error: the engine keeps trying.
+/// no error: the engine keeps trying. The same holds for a lost table, whatever the `purpose`.
 fn serve_postgres(
     server: &Postgres,
     purpose: Purpose,
     size_limit: Option<u64>,
+    marker: Marker,
 ) -> Result<Opened, Error> {
-    let mut connector = postgres::Connector::new(server.clone(), ENGINE_TIMEOUT, size_limit);
+    let mut connector =
+        postgres::Connector::new(server.clone(), ENGINE_TIMEOUT, size_limit, marker);
     let mut first = match connector.connect() {
         Ok(connection) => Some(connection),
+        Err(_) if connector.is_lost => None,
         Err(error) if purpose == Purpose::Run || error.kind == ErrorKind::Invalid => {
             return Err(error);
         }
         Err(_) => None,
     };
 
-    let (is_new, risks) = match &mut first {
+    let (is_new, mut risks) = match &mut first {
         // If the risks can't be read now, the engine asks again.
         Some(connection) => (
             connection.is_new,
@@ -178,6 +224,9 @@ fn serve_postgres(
         ),
         None => (false, Vec::new()),
     };
+
+    risks.extend(connector.marker_risk.take());
+    let is_lost = connector.is_lost;
 
     let backend = first.map(|connection| Box::new(connection) as Box<dyn Backend>);
     let reopen: Reopen = Box::new(move || Ok(Box::new(connector.connect()?)));
@@ -187,6 +236,7 @@ fn serve_postgres(
     Ok(Opened {
         engine,
         is_new,
+        is_lost,
         risks,
     })
 }

@@ -113,8 +113,7 @@ async fn it_creates_no_table() {
     postgres.wait_for(&format!("{CONNECTIONS} = 2"));
 
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
-    shop.wait_log("it has no table idempotency_v1.records")
-        .await;
+    shop.wait_log("the table of records is gone").await;
 
     assert_eq!(shop.refusals_in(2, 1).await, 20);
     let schemas = "SELECT count(*) FROM pg_namespace WHERE nspname LIKE 'idem%'";

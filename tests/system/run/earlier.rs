@@ -49,7 +49,8 @@ impl Service {
     }
 
     fn command(&self) -> Command {
-        let mut command = command(&["run", "--json"]);
+        // A user with only the filter's rights can't see whether Redis evicts.
+        let mut command = command(&["run", "--json", "--allow", "store-eviction"]);
         self.prepare(&mut command);
         command
     }
@@ -82,7 +83,7 @@ async fn warnings_at_stop(mut running: Running) -> String {
     lines.collect()
 }
 
-/// A changed scope is refused as a reload, and named at each start until it is undone. Another
+/// A changed scope is refused as a reload, and once accepted is named at each start until it is undone. Another
 /// service on the store neither gets that warning nor takes it away.
 async fn assert_a_breaking_change_is_reported(store: &str) -> Service {
     let (shop, other) = (Service::new(store).await, Service::new(store).await);
@@ -100,9 +101,11 @@ async fn assert_a_breaking_change_is_reported(store: &str) -> Service {
     let neighbour = other.start(&json!({ "namespace": "other" })).await;
     assert_eq!(warnings_at_stop(neighbour).await, "");
 
-    // A start with the change gets the warning, and so does the next one.
-    for _ in 0..2 {
-        let said = warnings_at_stop(shop.start(&new_scope).await).await;
+    // A start that accepts the change gets the warning, and so does the next one.
+    for flags in [&["--allow", "changed-scope"][..], &[]] {
+        let mut command = shop.command();
+        command.args(flags);
+        let said = warnings_at_stop(Running::from_command(command).await).await;
         assert!(
             said.contains("(x-account-id in place of x-account-id + a constant), so retries of earlier requests would run again"),
             "{said}"
@@ -245,4 +248,17 @@ async fn a_rule_that_was_off_at_the_start_is_compared_when_a_reload_enforces_it(
             .await
             .contains("another namespace")
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_cannot_enforce_a_scope_that_a_start_would_refuse() {
+    let shop = Service::new("records.db").await;
+    let running = shop.start(&json!({})).await;
+    assert!(running.ask(&new_payment("/pay").1).await.ran());
+    assert_eq!(warnings_at_stop(running).await, "");
+
+    let running = shop.start(&json!({ "mode": "off" })).await;
+    shop.write(&json!({ "scope": "shared" }), &json!({ "format": "hash" }));
+    running.wait_output("reload_failed").await;
+    assert!(running.output().contains("[changed-scope]"));
 }

@@ -320,7 +320,15 @@ async fn the_start_lines_say_how_redis_can_lose_records() {
         let address = format!("redis://{}", redis.addr());
         let running = Running::start(
             &url(&service),
-            &["--scope", "shared", "--redis", &address, "--json"],
+            &[
+                "--scope",
+                "shared",
+                "--redis",
+                &address,
+                "--json",
+                "--allow=store-eviction",
+                "--allow=store-persistence",
+            ],
         )
         .await;
 
@@ -344,7 +352,14 @@ async fn the_advice_to_switch_on_appendonly_keeps_the_records() {
     let mut redis = Redis::start_with(&["--appendonly", "no", "--include", &settings]).await;
     let address = format!("redis://{}", redis.addr());
     let start = async || {
-        let flags = ["--scope", "shared", "--redis", &address, "--json"];
+        let flags = [
+            "--scope",
+            "shared",
+            "--redis",
+            &address,
+            "--json",
+            "--allow=store-persistence",
+        ];
         Running::start(&url(&service), &flags).await
     };
 

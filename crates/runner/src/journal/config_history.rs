@@ -35,9 +35,13 @@ pub struct HistoryEntry {
     leases: BTreeMap<u64, u64>,
     /// When the records of the instances that have ended expire.
     expires: u64,
+    /// The changes that hide its records and were accepted, each by its digest and with its time.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub accepted: BTreeMap<String, u64>,
 }
 
 /// What an instance knows about the service behind it. Both are digests.
+#[derive(Clone)]
 pub struct Service {
     pub upstream: String,
     /// The machine's name with the path of the configuration file.
@@ -45,6 +49,7 @@ pub struct Service {
 }
 
 /// One process of `run`.
+#[derive(Clone)]
 pub struct Instance {
     pub id: u64,
     pub service: Service,
@@ -112,6 +117,10 @@ impl ConfigHistory {
         };
         self.leave(instance, true, now);
 
+        // After a return to these settings, leaving them is a new change.
+        if entry.is_replaced() && !entry.leases.contains_key(&instance.id) {
+            entry.accepted.clear();
+        }
         entry.life = entry.life.max(life);
         entry.renew(instance, now);
         if has_records {
@@ -168,6 +177,7 @@ impl HistoryEntry {
             life: 0,
             leases: BTreeMap::new(),
             expires: 0,
+            accepted: BTreeMap::new(),
         }
     }
 
@@ -178,6 +188,11 @@ impl HistoryEntry {
     pub fn has_file_of(&self, service: &Service) -> bool {
         let file = service.file.as_ref();
         file.is_some_and(|file| self.files.contains(file))
+    }
+
+    /// Whether it has not run since a change that hides its records was accepted.
+    pub fn is_replaced(&self) -> bool {
+        self.accepted.values().any(|time| *time >= self.seen)
     }
 
     /// When its last record expires at the latest.

@@ -11,7 +11,6 @@ use idempotency_records::time::millis;
 
 use super::{HistoryStore, TIMEOUT};
 use crate::error::Error;
-use crate::redis::Redis;
 
 const KEY_SUFFIX: &str = "run-configurations";
 const FIELD: &str = "note";
@@ -33,10 +32,10 @@ pub struct Hash {
 }
 
 impl Hash {
-    pub fn open(redis: &Redis, key_prefix: &str) -> Result<Self, Error> {
+    pub fn open(store: &Store, key_prefix: &str) -> Result<Self, Error> {
         let store = Store {
             timeout: TIMEOUT,
-            ..redis.store.clone()
+            ..store.clone()
         };
 
         Ok(Self {

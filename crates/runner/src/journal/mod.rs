@@ -18,25 +18,33 @@
 )]
 
 mod config_history;
+mod configuration;
 mod in_postgres;
 mod in_redis;
+mod keeper;
+mod losses;
+mod note;
 mod service;
 
+use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
-use idempotency::config::Config;
-use idempotency_lint::change::longest_life;
-use idempotency_records::time::millis;
+use idempotency_lint::Finding;
+use idempotency_records::store::Store;
 use idempotency_sql_store::Location;
-use serde_json::Value;
 
 use self::config_history::{ConfigHistory, Instance, LEASE};
-pub use self::service::Earlier;
-use self::service::{Service, digest};
-use crate::Setup;
+use self::configuration::without_secrets;
+pub use self::configuration::{Configuration, comparable};
+pub use self::keeper::{Keeper, OwnConfiguration};
+pub use self::note::Note;
+use self::service::Service;
+pub use self::service::{Earlier, digest};
 use crate::error::Error;
-use crate::plugin::Plugin;
+use crate::options::Options;
+use crate::records;
+use crate::redis::Redis;
 
 /// How long to wait for the store. The supervisor does nothing else meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,10 +54,14 @@ const ATTEMPTS: usize = 32;
 const RENEWAL_PAUSE: Duration = Duration::from_secs(LEASE.as_secs() / 3);
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-pub struct Journal<'a> {
-    setup: &'a Setup<'a>,
+#[derive(Clone)]
+pub struct Journal {
+    /// `None` for the embedded store.
+    store: Option<Store>,
     instance: Instance,
-    /// `None` until the first configuration is followed, and for SQLite.
+    /// Whether the user has accepted that this instance hides the records of earlier entries.
+    accepts_losses: bool,
+    /// `None` until the first configuration is followed, and once an SQLite file has it.
     next_renewal: Option<Instant>,
 }
 
@@ -78,50 +90,64 @@ trait HistoryStore {
     fn is_empty(&mut self) -> bool;
 }
 
-impl<'a> Journal<'a> {
-    pub fn new(setup: &'a Setup<'a>) -> Self {
+impl Journal {
+    /// For the Envoy that `run` generates.
+    pub fn for_run(options: &Options, redis: Option<&Redis>) -> Self {
+        let store = records::store(redis, options.database());
+        Self::new(store, Service::new(options), options.allows_changed_scope())
+    }
+
+    fn new(store: Option<Store>, service: Service, accepts_losses: bool) -> Self {
+        let id = RandomState::new().hash_one(std::process::id());
+
         Self {
-            setup,
-            instance: Instance {
-                id: RandomState::new().hash_one(std::process::id()),
-                service: Service::new(setup.options),
-            },
+            store,
+            instance: Instance { id, service },
+            accepts_losses,
             next_renewal: None,
+        }
+    }
+
+    /// Finds the changes of a scope by which the configuration `json` would hide noted records, and
+    /// that nobody has accepted.
+    pub fn changed_scopes(&self, json: &str) -> Result<Vec<Finding>, Error> {
+        match &self.store {
+            Some(store) => note::changed_scopes(store, &self.instance.service, json),
+            None => Ok(Vec::new()),
         }
     }
 
     /// Notes that this configuration writes the records from now on, and returns the service's
     /// other configurations whose records may still exist.
-    pub fn follow(&mut self, plugin: &Plugin) -> Followed {
-        if let Some(database) = &self.setup.database
-            && matches!(database.location, Location::File(_))
-        {
-            return follow_in_file(&database.location, plugin);
+    pub fn follow(&mut self, configuration: &Configuration) -> Followed {
+        if let Some(file) = self.file() {
+            let followed = follow_in_file(file, &configuration.json);
+            let has_failed = followed.failure.is_some();
+            self.next_renewal = has_failed.then(|| Instant::now() + RETRY_PAUSE);
+            return followed;
         }
 
-        let settings = without_secrets(&plugin.json);
+        let Configuration { settings, life, .. } = configuration;
         let instance = &self.instance;
+        let service = &instance.service;
         // The search takes the store's time, so one that refuses the history isn't searched again.
         let is_start = self.next_renewal.is_none();
         let mut earlier = Vec::new();
-        let written = self.update_history(&plugin.config, |history, history_store, now| {
-            if is_start && !history.knows(&instance.service) {
+        let written = self.update_history(configuration, |history, history_store, now| {
+            if is_start && !history.knows(service) {
                 for content in history_store.read_others() {
-                    history.adopt(&content, &instance.service, now);
+                    history.adopt(&content, service, now);
                 }
             }
             // Records from before the first entry are taken for those of its configuration.
-            let has_records = !history.knows(&instance.service) && !history_store.is_empty();
+            let has_records = !history.knows(service) && !history_store.is_empty();
 
-            history.enter(instance, &settings, life(plugin), has_records, now);
-            earlier = instance.service.earlier(history, &settings);
+            history.enter(instance, settings, *life, has_records, now);
+            losses::note_accepted(history, service, settings, self.accepts_losses, now);
+            earlier = service.earlier(history, settings);
         });
 
-        let pause = match written {
-            Ok(()) => RENEWAL_PAUSE,
-            Err(_) => RETRY_PAUSE,
-        };
-        self.next_renewal = Some(Instant::now() + pause);
+        self.next_renewal = Some(Instant::now() + Self::pause(written.is_err()));
         Followed {
             earlier,
             failure: written.err(),
@@ -134,32 +160,49 @@ impl<'a> Journal<'a> {
     }
 
     /// Notes that this instance has ended. A failure does no harm, because its lease runs out.
-    pub fn leave(&self, plugin: &Plugin, has_written: bool) {
-        if self.next_renewal.is_none() {
+    pub fn leave(&self, configuration: &Configuration, has_written: bool) {
+        if self.next_renewal.is_none() || self.file().is_some() {
             return;
         }
 
-        let _ = self.update_history(&plugin.config, |history, _, now| {
+        let _ = self.update_history(configuration, |history, _, now| {
             history.leave(&self.instance, has_written, now);
         });
+    }
+
+    /// The time from one visit to the store to the next.
+    const fn pause(has_failed: bool) -> Duration {
+        if has_failed {
+            RETRY_PAUSE
+        } else {
+            RENEWAL_PAUSE
+        }
+    }
+
+    const fn file(&self) -> Option<&Location> {
+        match &self.store {
+            Some(Store::Database {
+                location: file @ Location::File(_),
+                ..
+            }) => Some(file),
+            Some(Store::Database { .. } | Store::Redis(_)) | None => None,
+        }
     }
 
     /// Reads the history, lets `change` edit it, and writes it back. Does nothing for the embedded
     /// store.
     fn update_history(
         &self,
-        config: &Config,
+        configuration: &Configuration,
         mut change: impl FnMut(&mut ConfigHistory, &mut dyn HistoryStore, u64),
     ) -> Result<(), Error> {
-        let Some(mut history_store) = self.connect(config)? else {
+        let (Some(store), Some(key_prefix)) = (&self.store, &configuration.key_prefix) else {
             return Ok(());
         };
+        let mut history_store = connect(store, key_prefix)?;
 
         for _ in 0..ATTEMPTS {
-            let (content, now) = history_store.read()?;
-            let mut history = ConfigHistory::parse(&content, now).ok_or_else(|| {
-                Error::store("this version can't read the note that the store has")
-            })?;
+            let (mut history, now) = read_history(&mut *history_store)?;
 
             change(&mut history, &mut *history_store, now);
             if history_store.replace(&history.to_bytes(), history.life(now))? {
@@ -168,26 +211,34 @@ impl<'a> Journal<'a> {
         }
         Err(Error::store("other instances keep changing the note"))
     }
-
-    fn connect(&self, config: &Config) -> Result<Option<Box<dyn HistoryStore>>, Error> {
-        let Some(store) = config.redis() else {
-            return Ok(None);
-        };
-
-        if let Some(redis) = &self.setup.redis {
-            let history_store = in_redis::Hash::open(redis, &store.key_prefix)?;
-            return Ok(Some(Box::new(history_store)));
-        }
-        if let Some(database) = &self.setup.database {
-            let history_store = in_postgres::Row::open(&database.location, &store.key_prefix)?;
-            return Ok(Some(Box::new(history_store)));
-        }
-        Ok(None)
-    }
 }
 
-fn follow_in_file(location: &Location, plugin: &Plugin) -> Followed {
-    match location.follow_configuration(&plugin.json) {
+/// The warning that the store has refused the history.
+pub fn describe_note_failure(failure: &dyn Display) -> String {
+    format!(
+        "the configuration can't be noted in the store, so a later change that lets retries run again may go \
+         unnoticed: {failure}"
+    )
+}
+
+fn connect(store: &Store, key_prefix: &str) -> Result<Box<dyn HistoryStore>, Error> {
+    Ok(match store {
+        Store::Redis(redis) => Box::new(in_redis::Hash::open(redis, key_prefix)?),
+        Store::Database { location, .. } => Box::new(in_postgres::Row::open(location, key_prefix)?),
+    })
+}
+
+/// Returns the history and the store's time.
+fn read_history(history_store: &mut dyn HistoryStore) -> Result<(ConfigHistory, u64), Error> {
+    let (content, now) = history_store.read()?;
+    let history = ConfigHistory::parse(&content, now)
+        .ok_or_else(|| Error::store("this version can't read the note that the store has"))?;
+
+    Ok((history, now))
+}
+
+fn follow_in_file(location: &Location, json: &str) -> Followed {
+    match location.follow_configuration(json) {
         Ok(earlier) => Followed {
             earlier: earlier
                 .iter()
@@ -199,39 +250,5 @@ fn follow_in_file(location: &Location, plugin: &Plugin) -> Followed {
             earlier: Vec::new(),
             failure: Some(error.into()),
         },
-    }
-}
-
-/// The running configuration in the form in which it can be compared with an [`Earlier`] one.
-pub fn comparable(plugin: &Plugin) -> Option<Config> {
-    service::load(&without_secrets(&plugin.json))
-}
-
-/// For how many milliseconds a record may outlast the configuration that has claimed it.
-fn life(plugin: &Plugin) -> u64 {
-    let rules = plugin.config.enforced_rules();
-    let lease = rules.map(|rule| rule.lock_ttl).max().unwrap_or_default();
-    let until_written = plugin.hang_timeout().saturating_add(lease);
-    millis(longest_life(&plugin.config).saturating_add(until_written))
-}
-
-/// The filter's settings, with a digest in place of each constant of a scope. They lack the options
-/// under `run`, and have only the names of the variables with the keys of `protect`.
-fn without_secrets(json: &str) -> Value {
-    let mut settings: Value = serde_json::from_str(json).unwrap_or_default();
-    hide_constants(&mut settings);
-    settings
-}
-
-fn hide_constants(value: &mut Value) {
-    match value {
-        Value::Array(items) => items.iter_mut().for_each(hide_constants),
-        Value::Object(members) => {
-            if let Some(Value::String(constant)) = members.get_mut("constant") {
-                *constant = digest(constant.as_bytes());
-            }
-            members.values_mut().for_each(hide_constants);
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }

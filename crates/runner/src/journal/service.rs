@@ -12,11 +12,12 @@ use std::time::Duration;
 use idempotency::config::Config;
 use idempotency_lint::change::Kind;
 use idempotency_records::time::millis;
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 pub use super::config_history::Service;
 use super::config_history::{ConfigHistory, HistoryEntry};
+use super::configuration::key_prefix;
 use crate::change;
 use crate::options::Options;
 
@@ -53,6 +54,19 @@ impl Service {
         Self {
             upstream: digest(options.proxy.upstream.to_string().as_bytes()),
             file: options.config_path.as_deref().and_then(file_digest),
+        }
+    }
+
+    /// For the user's own Envoy, with these `settings`. It may have many upstreams, so the place of
+    /// its records stands for them.
+    pub fn of_own_envoy(settings: &Path, config: &Config) -> Self {
+        let rules = config.rules.iter();
+        let namespaces: BTreeSet<&str> = rules.map(|rule| rule.namespace.as_str()).collect();
+        let place = json!([key_prefix(config), namespaces]);
+
+        Self {
+            upstream: digest(place.to_string().as_bytes()),
+            file: file_digest(settings),
         }
     }
 
@@ -93,7 +107,7 @@ impl<'a> Candidate<'a> {
 
         Some(Self {
             entry,
-            key_prefix: config.redis().map(|store| store.key_prefix.clone()),
+            key_prefix: key_prefix(&config).map(str::to_owned),
             namespaces: namespaces.collect(),
             config,
         })
@@ -158,8 +172,6 @@ fn file_digest(path: &Path) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::super::config_history::{Instance, MAX_ENTRIES};
     use super::*;
 

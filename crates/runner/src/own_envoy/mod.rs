@@ -30,6 +30,7 @@ pub use self::store_service::StoreServiceOptions;
 use crate::child::{Child, reap_orphans};
 use crate::error::Error;
 use crate::event::Event;
+use crate::journal::{Keeper, OwnConfiguration};
 use crate::probes::Probes;
 use crate::signals::Signals;
 use crate::watch::Watch;
@@ -58,6 +59,8 @@ pub struct OwnEnvoy {
     pub probes: Option<SocketAddr>,
     /// `None` if Envoy has no admin interface at a known address.
     pub drain: Option<DrainOptions>,
+    /// What to note in the store. `None` if this machine has no way to it.
+    pub note: Option<OwnConfiguration>,
 }
 
 /// What the user should know. Envoy's own output is not among it.
@@ -133,6 +136,10 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     let envoy = envoy::spawn(&mut command)?;
 
     let (sender, messages) = mpsc::channel();
+    let warnings = sender.clone();
+    let warn = move |text| drop(warnings.send(Message::Warning(text)));
+    let keeper = options.note.clone().map(|note| Keeper::start(note, warn));
+
     let mut supervisor = Supervisor {
         options,
         notify,
@@ -149,6 +156,10 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     supervisor.envoy.stop(ENVOY_STOP_PATIENCE);
     if let Some(service) = supervisor.store_service.take() {
         service.stop();
+    }
+    if let Some(keeper) = keeper {
+        // An Envoy that has failed at its start has written no record.
+        keeper.stop(result.is_ok() || !supervisor.is_starting);
     }
     if result.is_ok() {
         notify(Notice::Stopped);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Supervisor;
 use crate::change;
-use crate::journal::{self, Earlier, Followed};
+use crate::journal::{self, Configuration, Earlier, Followed};
 
 /// The statistics of which one is above 0 once a request has got a record.
 const RECORD_STATS: &str = r"^wasmcustom\.idempotency\.(executed|in_flight|outbox|retained\..*)$";
@@ -25,16 +25,17 @@ impl Supervisor<'_> {
     /// store has refused the history.
     pub(super) fn warn_of_earlier_records(&mut self, followed: &Followed) {
         let had_failure = std::mem::replace(&mut self.told.has_failure, followed.failure.is_some());
+        // A lost store has a warning of its own.
+        let database = self.setup.database.as_ref();
+        let is_store_lost = database.is_some_and(|database| database.is_lost);
         if let Some(failure) = &followed.failure
             && !had_failure
+            && !is_store_lost
         {
-            self.warn(&format!(
-                "the configuration can't be noted in the store, so a change that lets retries run again may get no warning \
-                 at a start: {failure}"
-            ));
+            self.warn(&journal::describe_note_failure(failure));
         }
 
-        let Some(current) = journal::comparable(&self.plugin) else {
+        let Some(current) = journal::comparable(&self.plugin.json) else {
             return;
         };
         for earlier in &followed.earlier {
@@ -57,7 +58,7 @@ impl Supervisor<'_> {
             return;
         }
 
-        let mut followed = self.journal.follow(&self.plugin);
+        let mut followed = self.journal.follow(&Configuration::from(&self.plugin));
         // Unless the store was away at the last visit, its entries have been compared.
         if !self.told.has_failure {
             followed.earlier.clear();
@@ -69,7 +70,8 @@ impl Supervisor<'_> {
     pub(super) fn record_stop_in_history(&self) {
         let stats = self.admin.stats(RECORD_STATS);
         let has_written = stats.is_none_or(|stats| stats.sum("") > 0);
-        self.journal.leave(&self.plugin, has_written);
+        self.journal
+            .leave(&Configuration::from(&self.plugin), has_written);
     }
 
     fn describe_effect(&self, earlier: &Earlier, effect: &str) -> String {

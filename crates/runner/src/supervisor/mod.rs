@@ -61,7 +61,7 @@ pub struct Supervisor<'a> {
     /// The configuration with which Envoy started.
     first: Config,
     history: History,
-    journal: Journal<'a>,
+    journal: Journal,
     told: Told,
     plugin: Plugin,
     /// How many filters Envoy was given after the first.
@@ -134,7 +134,7 @@ impl<'a> Supervisor<'a> {
             signals,
             first,
             history: History::default(),
-            journal: Journal::new(setup),
+            journal: Journal::for_run(setup.options, setup.redis.as_ref()),
             told: Told::default(),
             plugin,
             version: 0,

@@ -9,10 +9,11 @@ use idempotency_manifest::File;
 use super::{Interruption, Supervisor, TICK, read_filter_loads};
 use crate::error::Error;
 use crate::event::Event;
+use crate::journal::Configuration;
 use crate::options::Options;
 use crate::plugin::Plugin;
 use crate::watch::{Content, Watch};
-use crate::{acl, change};
+use crate::{acl, change, refusals};
 
 const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 const CERTIFICATE_STATS: &str =
@@ -151,6 +152,9 @@ impl Supervisor<'_> {
             return Err(Error::refused(format!("{}: {why}", file.name)));
         }
 
+        // The rule may have been off at the start, which then had no scope to compare.
+        refusals::check_scope(self.setup.options, &self.journal, &plugin)?;
+
         acl::check_change(
             self.setup.redis.as_ref(),
             &self.plugin.config,
@@ -206,7 +210,7 @@ impl Supervisor<'_> {
         }
 
         let old = std::mem::replace(&mut self.plugin, plugin);
-        let followed = self.journal.follow(&self.plugin);
+        let followed = self.journal.follow(&Configuration::from(&self.plugin));
         if let Some(console) = &self.console {
             console.set_config(&self.plugin);
         }

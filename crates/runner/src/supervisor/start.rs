@@ -10,6 +10,7 @@ use super::{Interruption, Supervisor, TICK, read_filter_loads};
 use crate::access_log::Contact;
 use crate::console::ReservedConsole;
 use crate::event::{Event, Started};
+use crate::journal::Configuration;
 use crate::network;
 use crate::settle::PreparedSettle;
 
@@ -22,11 +23,12 @@ impl Supervisor<'_> {
         settle: Option<PreparedSettle>,
     ) -> Result<(), Interruption> {
         // While Envoy starts, so that no record is older than the history.
-        let followed = self.journal.follow(&self.plugin);
+        let followed = self.journal.follow(&Configuration::from(&self.plugin));
         let listen = self.wait_until_serving().inspect_err(|interruption| {
             // After a signal, Envoy may have served requests, and the stop finds that out.
             if !matches!(interruption, Interruption::Signal) {
-                self.journal.leave(&self.plugin, false);
+                self.journal
+                    .leave(&Configuration::from(&self.plugin), false);
             }
         })?;
         let proxy = &self.setup.options.proxy;

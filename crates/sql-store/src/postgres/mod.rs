@@ -95,8 +95,12 @@ pub fn has_table(server: &Postgres, timeout: Duration) -> Result<bool, Error> {
 }
 
 impl Connection {
-    pub fn open(server: &Postgres, timeout: Duration, may_create: bool) -> Result<Self, Error> {
-        let session = Session::open(server, timeout)?;
+    /// Connects to tables that exist.
+    pub fn open(server: &Postgres, timeout: Duration) -> Result<Self, Error> {
+        Self::prepare(Session::open(server, timeout)?, server, false)
+    }
+
+    fn prepare(session: Session, server: &Postgres, may_create: bool) -> Result<Self, Error> {
         let is_new = setup::prepare(&session, server, may_create)?;
         Ok(Self {
             session: Arc::new(session),

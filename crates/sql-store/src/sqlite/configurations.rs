@@ -10,9 +10,50 @@ use crate::error::Error;
 /// `expires` is the latest expiry among all records: as of when the configuration came into use,
 /// or, once `is_replaced`, as of its replacement.
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS configurations (json TEXT NOT NULL, expires INTEGER NOT NULL, is_replaced INTEGER NOT NULL) STRICT";
+const LATEST_EXPIRY: &str = "SELECT coalesce(max(expires), 0) FROM records";
 const MAX_CONFIGURATIONS: i64 = 64;
 
+/// The configurations that a file has noted, as JSON.
+#[derive(Default)]
+pub struct Configurations {
+    /// The one that was last in use.
+    pub last: Option<String>,
+    /// Those whose records may still exist.
+    pub with_records: Vec<String>,
+}
+
 impl File {
+    /// Reads the noted configurations, and changes nothing.
+    pub fn configurations(&mut self) -> Result<Configurations, Error> {
+        self.transact("BEGIN", |file| {
+            let now = signed(file.read_time()?.store.as_millis());
+            let connection = &file.connection;
+            let mut noted = Configurations::default();
+            if !connection.table_exists(None, "configurations")? {
+                return Ok(noted);
+            }
+
+            let latest: i64 = connection.query_row(LATEST_EXPIRY, [], |row| row.get(0))?;
+            let mut select = connection.prepare(
+                "SELECT json, is_replaced, iif(is_replaced, expires > ?1, expires <> ?2 AND ?2 > ?1) FROM configurations",
+            )?;
+            let mut rows = select.query((now, latest))?;
+            while let Some(row) = rows.next()? {
+                let json: String = row.get(0)?;
+                let is_replaced: bool = row.get(1)?;
+                let has_records: bool = row.get(2)?;
+
+                if has_records {
+                    noted.with_records.push(json.clone());
+                }
+                if !is_replaced {
+                    noted.last = Some(json);
+                }
+            }
+            Ok(noted)
+        })
+    }
+
     /// Notes that `json` is in use from now on. Returns the earlier configurations whose records
     /// may still exist, the latest first.
     pub fn follow_configuration(&mut self, json: &str) -> Result<Vec<String>, Error> {
@@ -20,8 +61,7 @@ impl File {
             let now = signed(file.read_time()?.store.as_millis());
             let connection = &file.connection;
             connection.execute(TABLE, [])?;
-            let latest: i64 =
-                connection.query_row("SELECT coalesce(max(expires), 0) FROM records", [], |row| row.get(0))?;
+            let latest: i64 = connection.query_row(LATEST_EXPIRY, [], |row| row.get(0))?;
 
             // The outgoing configuration is dropped if it has written no record, which the
             // unchanged latest expiry shows. Otherwise it is marked as replaced.

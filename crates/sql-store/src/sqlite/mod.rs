@@ -9,6 +9,7 @@
 
 mod clock;
 mod configurations;
+mod lost;
 mod open;
 mod ownership;
 mod refusal;
@@ -26,6 +27,8 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use self::clock::{Machine, Mark};
+pub use self::configurations::Configurations;
+pub use self::lost::LostFile;
 pub use self::ownership::Ownership;
 use self::refusal::{failure, is_damage};
 use self::served::Served;

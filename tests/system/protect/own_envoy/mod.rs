@@ -1,6 +1,7 @@
 //! `idempotency run` with the section `envoy`: it starts the output of `protect` and its store
 //! service.
 
+mod notes;
 mod start;
 mod stop;
 mod supervision;

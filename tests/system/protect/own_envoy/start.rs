@@ -45,8 +45,9 @@ async fn it_starts_the_last_output_unchanged_with_the_users_envoy_and_arguments(
     assert!(log.contains("has not applied your edits"), "{log}");
     assert!(log.contains("\nenvoy says starting main dispatch loop\n"));
     assert_eq!(shop.folder.text("protected.yaml"), output);
-    let journals = redis.command("KEYS *run-configurations*").await;
-    assert!(journals.starts_with("*0"), "{journals}");
+    // The store has the settings of the output, and not the edit.
+    let note = redis.command("HGET idem:run-configurations note").await;
+    assert!(note.contains(r#""mode":"enforce""#), "{note}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -205,7 +205,7 @@ async fn missing_schema(postgres: &Postgres, fixture: &mut PaymentsFixture) {
     postgres.sql("ALTER SCHEMA idempotency_v1 RENAME TO gone");
     fixture
         .running
-        .wait_output("it has no table idempotency_v1.records")
+        .wait_output("the table of records is gone")
         .await;
     fixture.assert_refuses_new_keys().await;
     assert_eq!(

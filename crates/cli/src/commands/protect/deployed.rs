@@ -142,8 +142,8 @@ impl Deployed {
 
         match (&self.envoy, service_gap) {
             _ if is_first_run && self.protected_envoy().is_none() => Some(format!(
-                "{output} is missing or empty, so this is a first run, and there is no earlier configuration to \
-                 compare with"
+                "{output} is missing or empty, so this is a first run, and there is no earlier output to compare \
+                 with"
             )),
             (Err(why), _) => Some(format!(
                 "{why}, so the new configuration is compared only with the previous {output}. If that file is not the \

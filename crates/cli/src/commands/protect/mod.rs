@@ -5,6 +5,7 @@ mod deployed;
 mod files;
 mod hidden_values;
 mod known;
+mod noted;
 mod password;
 mod probe;
 mod report;
@@ -22,6 +23,7 @@ use self::comparison::{check_unnamed_store, compare};
 use self::deployed::Deployed;
 use self::files::Files;
 use self::known::Known;
+use self::noted::compare_with_note;
 use self::probe::Probe;
 use self::report::Report;
 use crate::acceptance::Acceptance;
@@ -40,8 +42,9 @@ use crate::output::Output;
 /// run`, or the Envoy that you start yourself.
 ///
 /// Before it writes anything, it compares the new configuration with the one that it wrote last. It
-/// also compares with the running Envoy and the running store service, if they answer. If the
-/// change could let a retry of an earlier request run again, it writes neither file.
+/// also compares with the settings that `run` has noted in the store, and with the running Envoy
+/// and the running store service, if they answer. If the change could let a retry of an earlier
+/// request run again, it writes neither file.
 ///
 /// It also writes nothing if it finds a new risk that only you can judge, such as a filter in front
 /// that may change the path, or a store that can lose records. The message says how to remove the
@@ -117,6 +120,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if !comparison.has_error() {
         if !args.offline {
             probe.ask(&completed.config)?;
+            compare_with_note(&mut comparison, section, &completed, &files, &args.allow);
         }
 
         if let Some(last) = files.last.as_ref().filter(|last| last.hides_store()) {

@@ -4,6 +4,7 @@ mod default_store;
 mod hint;
 mod notes;
 mod own_envoy;
+mod own_note;
 mod printer;
 mod report;
 
@@ -11,11 +12,12 @@ use std::path::{Path, PathBuf};
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
 use envoy_config::starter::{Memory, Preamble};
+use idempotency_lint::Code;
 use idempotency_manifest::File;
 use idempotency_options::{
     Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
 };
-use idempotency_runner::{Event, Options, Reporter as _};
+use idempotency_runner::{ALLOWABLE, Event, Options, Reporter as _};
 use idempotency_transport::file::is_mount_point;
 
 use self::own_envoy::OwnEnvoyArgs;
@@ -73,6 +75,12 @@ pub struct Args {
     /// you edit its rules, `run` applies the change without a restart.
     #[arg(long, value_name = "FILE", conflicts_with = "scope")]
     config: Option<PathBuf>,
+    /// Start despite this finding, which can let retries run again. May be repeated.
+    ///
+    /// Pass changed-scope only once, because the store notes the new scope. A finding about Redis
+    /// needs the option at every start.
+    #[arg(long, value_name = "CODE", value_parser = ALLOWABLE.map(Code::name))]
+    allow: Vec<String>,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -141,6 +149,7 @@ fn options(
         proxy,
         config: file.file,
         config_path,
+        allow: args.allow.clone(),
         module: wasm::MODULE,
     })
 }

@@ -23,6 +23,7 @@ pub fn store(started: &Started<'_>) -> (&'static str, String) {
     let Some(Database {
         location,
         is_new,
+        is_lost,
         size_limit,
         ..
     }) = started.database
@@ -38,7 +39,9 @@ pub fn store(started: &Started<'_>) -> (&'static str, String) {
     let limit = size_limit
         .map(|bytes| format!(", up to {}", size(bytes)))
         .unwrap_or_default();
-    let line = if *is_new {
+    let line = if *is_lost {
+        format!("records were in {location}, but that {container} is gone, so payments get 503")
+    } else if *is_new {
         format!("records are in {location} (a new {container}{limit}). {NEW_STORE_RISK}")
     } else {
         format!("records are in {location} (an existing {container}{limit})")

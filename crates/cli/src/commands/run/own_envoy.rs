@@ -16,7 +16,7 @@ use idempotency_runner::{
     DrainOptions, Event, Notice, OwnEnvoy, StoreServiceOptions, run_own_envoy,
 };
 
-use super::{Args, mount_warning};
+use super::{Args, mount_warning, own_note};
 use crate::drain_report::{self, Progress};
 use crate::exit::{Exit, Failure};
 use crate::last_output::{LastOutput, systemd};
@@ -107,6 +107,13 @@ pub fn run(
         store_service,
         probes,
         drain,
+        note: own_note::for_output(
+            &args.store,
+            settings,
+            last,
+            default_drain_timeout(&config),
+            output,
+        ),
     };
 
     output.warn_of(edit_warning(settings, last));
@@ -133,6 +140,9 @@ fn refuse_options_of_generated_envoy(args: &Args, settings: &File) -> Result<(),
     let mut given = args.proxy.given();
     given.retain(|name| *name != "admin_listen");
     given.extend(args.rules.handling.given());
+    if !args.allow.is_empty() {
+        given.push("allow");
+    }
     for name in args.store.options.given() {
         // A variable may add the password to the store's URL, which the store service checks.
         if args.store.source(name) == Some(OptionSource::Flag) && !LOGIN_OPTIONS.contains(&name) {

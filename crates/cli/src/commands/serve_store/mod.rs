@@ -4,13 +4,14 @@ mod target;
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use idempotency_options::{
     self as resolved, Database, SERVICE_TOKEN as TOKEN, StoreArgs, parse_duration,
 };
 use idempotency_redis_client::Redis;
+use idempotency_runner::store_marker;
 use idempotency_sql_store::{NEW_STORE_RISK, Purpose};
 use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};
@@ -99,7 +100,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         log::set_max_level(LevelFilter::Info);
     }
     raise_open_file_limit();
-    let store = args.open(target.settings, output)?;
+    let store = args.open(target.settings, target.folder.as_deref(), output)?;
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -137,7 +138,12 @@ fn raise_open_file_limit() {
 
 impl Args {
     /// Opens the Redis or the database that the settings name, and logs a database's risks.
-    fn open(&self, settings: resolved::Settings, output: &Output) -> Result<Store, Failure> {
+    fn open(
+        &self,
+        settings: resolved::Settings,
+        folder: Option<&Path>,
+        output: &Output,
+    ) -> Result<Store, Failure> {
         output.warn_of(&settings.warnings);
 
         let Database {
@@ -164,12 +170,13 @@ impl Args {
             ));
         }
 
+        let marker = folder.map(|folder| store_marker(&location, Some(folder)));
         let opened = location
-            .serve(Purpose::Service, size_limit)
+            .serve_marked(Purpose::Service, size_limit, marker.unwrap_or_default())
             .map_err(idempotency_runner::Error::from)?;
         if opened.is_new {
             log::info!("records are in {location}, in a new table. {NEW_STORE_RISK}");
-        } else {
+        } else if !opened.is_lost {
             log::info!("records are in {location}");
         }
         for risk in &opened.risks {

@@ -1,7 +1,7 @@
 //! Decides which store to serve, and where: by the flags, or by the last output of `protect`.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use idempotency::config::DEFAULT_KEY_PREFIX;
 use idempotency_manifest::{File, Loaded};
@@ -29,6 +29,8 @@ pub struct Target {
     pub tokenless_output: Option<String>,
     /// The content of `store_token_file`.
     pub token: Option<String>,
+    /// The folder of the settings, unless the command line names the store.
+    pub folder: Option<PathBuf>,
 }
 
 impl Target {
@@ -53,6 +55,7 @@ impl Target {
             key_prefix: flags.key_prefix.unwrap_or(DEFAULT_KEY_PREFIX).to_owned(),
             tokenless_output: None,
             token: None,
+            folder: None,
         })
     }
 
@@ -93,6 +96,7 @@ impl Target {
             key_prefix: flags.key_prefix.unwrap_or(&redis.key_prefix).to_owned(),
             tokenless_output: service.token_env.is_none().then(|| name.to_string()),
             token: last.token_from_file()?,
+            folder: Some(last.folder.clone()),
         })
     }
 }

@@ -518,7 +518,8 @@ fn as_run_file<'a>(instance: &Instance<'a>) -> RunFile<'a> {
     }
 }
 
-const fn finding_code(kind: Kind) -> Code {
+/// The code under which a change of this kind is reported.
+pub const fn finding_code(kind: Kind) -> Code {
     match kind {
         Kind::Store => Code::ChangedStore,
         Kind::Format => Code::ChangedFormat,

@@ -1,0 +1,111 @@
+//! `run` creates no empty store where there has been one, until the user accepts the loss.
+
+use std::fs;
+
+use testkit::cli::Running;
+use testkit::process::STATE_HOME;
+use testkit::{Postgres, Response, START_PATIENCE, poll_until};
+
+use super::refused_starts::{Gateway, payment, stop};
+
+const IN_FILE: &str = "--scope shared --store records.db";
+const ACCEPT: &str = "To accept the loss instead, run `";
+const DROP: &str = "DROP SCHEMA idempotency_v1 CASCADE";
+
+/// Runs the command that the log gives.
+pub(crate) fn accept_loss(log: &str) {
+    let (_, rest) = log.split_once(ACCEPT).expect(log);
+    let (line, _) = rest.split_once('`').unwrap();
+    let shell = std::process::Command::new("sh").args(["-c", line]).status();
+    assert!(shell.unwrap().success(), "{line}");
+}
+
+/// Retries for as long as the store is away.
+async fn pay(running: &Running, key: &str) -> Response {
+    poll_until(START_PATIENCE, "the store answers", async || {
+        let response = running.ask(&payment(key)).await;
+        (response.status != 503).then_some(response)
+    })
+    .await
+}
+
+/// Starts on a store that has lost the record of the key `first`.
+async fn start_without_store(gateway: &Gateway, flags: &str) -> Running {
+    let running = gateway.start(flags).await;
+    running.wait_output(ACCEPT).await;
+
+    assert_eq!(running.ask(&payment("first")).await.status, 503);
+    assert_eq!(gateway.service.executions_of("first"), 1);
+    running
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_is_gone_gets_503_until_it_is_restored_or_given_up() {
+    let postgres = Postgres::start();
+    let gateway = Gateway::new().await;
+    gateway
+        .init(&format!("--store {}", postgres.url()))
+        .expect(0, "wrote");
+    let running = gateway.start("").await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    let backup = postgres.dump();
+    postgres.sql(DROP);
+    let running = start_without_store(&gateway, "").await;
+    postgres.restore(&backup);
+    assert!(pay(&running, "first").await.is_replay());
+    assert_eq!(gateway.service.executions_of("first"), 1);
+    stop(running).await;
+
+    postgres.sql(DROP);
+    let running = start_without_store(&gateway, "").await;
+    accept_loss(&running.output());
+    assert!(pay(&running, "second").await.ran());
+
+    // One acceptance doesn't cover the next loss, which the running instance notices.
+    postgres.sql(DROP);
+    assert_eq!(running.ask(&payment("second")).await.status, 503);
+    stop(running).await;
+    start_without_store(&gateway, "").await;
+    assert_eq!(gateway.service.executions_of("second"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_gone_gets_503_until_it_is_back_or_given_up() {
+    let gateway = Gateway::new().await;
+    let file = gateway.folder.path().join("records.db");
+    let moved = gateway.folder.path().join("moved.db");
+    let running = gateway.start(IN_FILE).await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    fs::rename(&file, &moved).unwrap();
+    let running = start_without_store(&gateway, IN_FILE).await;
+    assert!(!file.exists());
+    fs::rename(&moved, &file).unwrap();
+    running.wait_output("the file is back: restart").await;
+    stop(running).await;
+
+    let running = gateway.start(IN_FILE).await;
+    assert!(running.ask(&payment("first")).await.is_replay());
+    stop(running).await;
+
+    fs::remove_file(&file).unwrap();
+    let running = start_without_store(&gateway, IN_FILE).await;
+    accept_loss(&running.output());
+    assert!(pay(&running, "second").await.ran());
+    assert!(running.ask(&payment("second")).await.is_replay());
+    assert_eq!(gateway.service.executions_of("second"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_marker_that_cannot_be_written_only_causes_a_warning() {
+    let gateway = Gateway::new().await;
+    let mut command = gateway.command(IN_FILE);
+    command.env(STATE_HOME, gateway.folder.put("no-folder", ""));
+
+    let running = Running::from_command(command).await;
+    running.wait_output("its existence can't be noted").await;
+    assert!(running.ask(&payment("first")).await.ran());
+}

@@ -1,0 +1,176 @@
+//! `run` refuses a changed scope, and a Redis that can lose records, until the user accepts them.
+
+use std::process::Command;
+
+use testkit::cli::{Running, command, run_in, url};
+use testkit::envoy::binary;
+use testkit::process::STATE_HOME;
+use testkit::scratch::Scratch;
+use testkit::{FakeService, Postgres, Process, Redis, Request};
+
+const REFUSED: Option<i32> = Some(4);
+const BY_ACCOUNT: &str = "--scope header:x-account-id";
+const BY_TENANT: &str = "--scope header:x-tenant";
+
+/// A service, and the folder that has its gateway's settings and state.
+pub(super) struct Gateway {
+    pub service: FakeService,
+    pub folder: Scratch,
+}
+
+impl Gateway {
+    pub async fn new() -> Self {
+        Self {
+            service: FakeService::start().await,
+            folder: Scratch::new(),
+        }
+    }
+
+    pub fn command(&self, flags: &str) -> Command {
+        let upstream = url(&self.service);
+        let mut command = command(&["run", "--json", "--listen", "127.0.0.1:0"]);
+        command
+            .args(["--upstream", &upstream])
+            .args(flags.split_whitespace())
+            .current_dir(self.folder.path())
+            .env("ENVOY_PATH", binary())
+            .env(STATE_HOME, self.folder.path().join("state"));
+        command
+    }
+
+    pub async fn start(&self, flags: &str) -> Running {
+        Running::from_command(self.command(flags)).await
+    }
+
+    /// Returns the message of a start that must be refused.
+    async fn refusal(&self, flags: &str) -> String {
+        let mut run = Process::start(self.command(flags), self.folder.put("run.log", ""));
+        assert_eq!(run.exit_code().await, REFUSED, "{}", run.output());
+        run.output()
+    }
+
+    pub fn init(&self, options: &str) -> testkit::cli::Ended {
+        let line = format!(
+            "init --upstream {} {BY_ACCOUNT} {options}",
+            url(&self.service)
+        );
+        run_in(self.folder.path(), &Vec::from_iter(line.split_whitespace()))
+    }
+}
+
+pub(super) fn payment(key: &str) -> Request {
+    Request::post("/payments")
+        .key(key)
+        .header("x-tenant", "north")
+        .body("amount=1")
+}
+
+pub(super) async fn stop(mut running: Running) {
+    running.signal(libc::SIGTERM);
+    assert_eq!(running.exit_code().await, Some(0), "{}", running.output());
+}
+
+async fn assert_a_changed_scope_is_refused_until_accepted(store: &str) {
+    let gateway = Gateway::new().await;
+    let (old, new) = (
+        format!("{BY_ACCOUNT} {store}"),
+        format!("{BY_TENANT} {store}"),
+    );
+
+    let running = gateway.start(&old).await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    // A refusal leaves no trace that would let the next start pass.
+    for _ in 0..2 {
+        let said = gateway.refusal(&new).await;
+        assert!(said.contains("x-tenant in place of x-account-id"), "{said}");
+        assert!(said.contains("--allow changed-scope"), "{said}");
+    }
+    let running = gateway.start(&old).await;
+    assert!(running.ask(&payment("first")).await.is_replay());
+    assert_eq!(gateway.service.executions_of("first"), 1);
+    stop(running).await;
+
+    // The acceptance lasts although no payment has followed it.
+    stop(gateway.start(&format!("{new} --allow changed-scope")).await).await;
+    let running = gateway.start(&new).await;
+    assert!(running.ask(&payment("second")).await.ran());
+    stop(running).await;
+
+    // It covers neither a further change nor the way back.
+    gateway.refusal(&format!("--scope shared {store}")).await;
+    gateway.refusal(&old).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_scope_is_refused_on_sqlite() {
+    assert_a_changed_scope_is_refused_until_accepted("--store records.db").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_scope_is_refused_on_redis() {
+    let redis = Redis::start().await;
+    let store = format!("--store redis://{}", redis.addr());
+    assert_a_changed_scope_is_refused_until_accepted(&store).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_scope_is_refused_on_postgres() {
+    let postgres = Postgres::start();
+    assert_a_changed_scope_is_refused_until_accepted(&format!("--store {}", postgres.url())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_note_that_cannot_be_read_refuses_no_start() {
+    let redis = Redis::start().await;
+    redis
+        .ask(&["HSET", "idem:run-configurations", "note", "?"])
+        .await;
+    let gateway = Gateway::new().await;
+
+    let running = gateway
+        .start(&format!("{BY_ACCOUNT} --store redis://{}", redis.addr()))
+        .await;
+    running.wait_output("can't be noted in the store").await;
+    assert!(running.ask(&payment("first")).await.ran());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redis_that_can_lose_records_is_refused_at_every_start_until_accepted() {
+    let forgetful = "--appendonly no --maxmemory 1gb --maxmemory-policy volatile-lru";
+    let redis = Redis::start_with(&Vec::from_iter(forgetful.split(' '))).await;
+    let gateway = Gateway::new().await;
+    let flags = format!("{BY_ACCOUNT} --store redis://{}", redis.addr());
+
+    let said = gateway.refusal(&flags).await;
+    assert!(said.contains("--allow store-eviction"), "{said}");
+    assert!(said.contains("--allow store-persistence"), "{said}");
+    let one = format!("{flags} --allow store-eviction");
+    assert!(!gateway.refusal(&one).await.contains("store-eviction"));
+    assert_eq!(gateway.service.executions_of("first"), 0);
+
+    let running = gateway
+        .start(&format!("{one} --allow store-persistence"))
+        .await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+    gateway.refusal(&flags).await;
+
+    // The comments that the refusal names accept it for good.
+    let settings = "rules: [{ name: pay, scope: [{ header: x-account-id }] }]";
+    gateway.folder.put("idempotency.yaml", settings);
+    let store = format!("--store redis://{}", redis.addr());
+    let said = gateway.refusal(&store).await;
+    let mut lines = Vec::from_iter(
+        said.split('`')
+            .filter(|text| text.starts_with("# validate")),
+    );
+    lines.push(settings);
+    gateway.folder.put("idempotency.yaml", &lines.join("\n"));
+
+    let running = gateway.start(&store).await;
+    assert!(running.ask(&payment("second")).await.ran());
+    assert!(running.ask(&payment("second")).await.is_replay());
+    assert_eq!(gateway.service.executions_of("second"), 1);
+}
