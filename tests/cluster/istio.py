@@ -395,8 +395,9 @@ class GatewayApi(Istio):
         self.shell.write("inner.yaml", block(self.page, "sidecar-values").replace("mode: shadow", "mode: enforce"))
         inner = f'inner "$CHART" -f inner.yaml --set registry={self.settings.registry},redis.url=redis://redis:6379,module.url='
 
-        notes = self.run(f"helm install {inner} --set filter.store.redis.key_prefix=idem:gateway: --dry-run=server")
-        expect(f"[same-prefix@Deployment/{self.namespace}/idempotency-store]" in notes, f"the notes don't name the other release: {notes}")
+        ended = self.shell.attempt(f"helm install {inner} --set filter.store.redis.key_prefix=idem:gateway: --dry-run=server")
+        entry = f"[same-prefix@Deployment/{self.namespace}/idempotency-store]"
+        expect(ended.returncode != 0 and entry in ended.stderr, f"the install doesn't refuse the other release's prefix: {ended.stderr}")
 
         notes = self.run(f"helm install {inner} --set enabled=false --wait; helm upgrade {inner}")
         expect("same-prefix" not in notes, notes)

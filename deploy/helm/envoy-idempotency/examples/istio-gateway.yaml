@@ -7,6 +7,8 @@ serviceAccounts: [ istio-ingressgateway-service-account ]
 hosts: [ payments.example.com ]
 paths: [ /payments ]
 scope: [ { header: x-account-id } ]
+# Only if your authentication overwrites that header.
+allowWarnings: [ scope-forgeable ]
 redis:
   url: rediss://redis.example.com:6379
   passwordSecret: { name: redis }

@@ -5,6 +5,8 @@ gateway: waypoint
 services: [ payments ]
 paths: [ /payments ]
 scope: [ { header: x-account-id } ]
+# Only if your authentication overwrites that header.
+allowWarnings: [ scope-forgeable ]
 redis:
   url: rediss://redis.example.com:6379
   passwordSecret: { name: redis }

@@ -5,6 +5,7 @@ registry: registry.example
 gateway: eg
 paths: [ /payments ]                   # POST and PATCH with this prefix need a key
 scope: [ { header: x-account-id } ]    # what identifies a caller
+allowWarnings: [ scope-forgeable ]     # only if your authentication overwrites that header
 detached: true                         # finishes a request whose client has left
 routeTable:                            # NAMESPACE/GATEWAY/LISTENER that clients call
 - default/eg/http

@@ -7,6 +7,7 @@ serviceAccounts: [ istio-ingressgateway-service-account ]    # of those pods
 hosts: [ payments.example.com ]        # every host of the route
 paths: [ /payments ]                   # POST and PATCH with this prefix need a key
 scope: [ { header: x-account-id } ]    # what identifies a caller
+allowWarnings: [ scope-forgeable ]     # only if your authentication overwrites that header
 detached: true                         # finishes a request whose client has left
 routeTable: [ http.8080 ]              # the routes of the ports that clients call
 redis:

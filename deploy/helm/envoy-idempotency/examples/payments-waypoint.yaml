@@ -6,6 +6,7 @@ gateway: waypoint
 services: [ payments ]
 paths: [ /payments ]
 scope: [ { header: x-account-id } ]
+allowWarnings: [ scope-forgeable ]     # only if your authentication overwrites that header
 detached: true
 redis:
   url: rediss://redis.example.com:6379

@@ -10,7 +10,7 @@ names it in its notes, so that what an earlier chart accepted still upgrades. Th
   backends        the backends that covered requests reach
   rewrites        see _check-rewrites.tpl
   findings        a sentence for each fault
-  warnings        a sentence for each doubt, which stops no install
+  warnings        a sentence for each doubt, which a first install refuses too
   inline          the route tables that covered requests take, and that `routeTable` lacks
   unread          what an upgrade may not look up, since a denied lookup would fail it
 */}}
@@ -38,6 +38,10 @@ names it in its notes, so that what an earlier chart accepted still upgrades. Th
   {{- if and .Release.IsInstall $scan.findings }}
     {{- fail (printf "these routes can run a request twice, or lose its result. Change them, or add what is in brackets to `allowWarnings`:\n- %s" (join "\n- " $scan.findings)) }}
   {{- end }}
+  {{- if and .Release.IsInstall $scan.warnings }}
+    {{- fail (printf "the checks can't tell whether these are safe:\n- %s\nOnce you have made sure, add what is in brackets to `allowWarnings`" (join "\n- " $scan.warnings)) }}
+  {{- end }}
+  {{- include "idempotency.checkAcceptance" . }}
   {{- $_ := set . "checked" (omit $scan "root") }}
 {{- end }}
 {{- end }}

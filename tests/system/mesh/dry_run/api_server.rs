@@ -216,12 +216,6 @@ impl ApiServer {
         output(&mut upgrade, values)
     }
 
-    /// What a first install would print, also while the release exists.
-    pub fn first_notes(&self, target: &str, values: &str) -> String {
-        let mut install = self.connected(helm("install", target));
-        output(install.arg("--dry-run=server"), values).unwrap()
-    }
-
     /// Tries a command of Helm with the rights of a user of this server.
     pub fn dry_run_as(
         &self,

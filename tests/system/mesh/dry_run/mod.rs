@@ -3,6 +3,7 @@
 //! A dry run lets the server validate resources without storing them. The definitions (CRDs) of
 //! Istio's and Envoy Gateway's kinds accept any field, unless `MESH_CRDS` names the real ones.
 
+mod acceptance;
 mod api_server;
 mod backstop;
 mod cluster_checks;

@@ -16,6 +16,8 @@ use super::detached::validate;
 use super::helm::{assert_refused, output, render};
 
 const CASES: &str = include_str!("routes.txt");
+/// The entry of `allowWarnings` that each example has.
+const OF_EXAMPLES: &str = "scope-forgeable";
 const CREATE: [&str; 4] = ["create", "--validate=false", "-f", "-"];
 pub const POLICIES: &str = "gateway.envoyproxy.io/v1alpha1";
 
@@ -25,9 +27,9 @@ struct Case {
     values: Value,
     /// The entry of `allowWarnings` that the refusal names. `None` means that the install passes.
     finding: Option<&'static str>,
-    /// The entry of `allowWarnings` for a problem that only the notes warn of.
+    /// The entry of `allowWarnings` for a doubt, which a first install refuses too.
     warning: Option<&'static str>,
-    /// A field or a command that the checks don't know, and so name in a warning.
+    /// A field or a command that the checks don't know, and so name as a doubt.
     unknown: Option<&'static str>,
     /// A further finding of `validate`, about a policy of the case.
     also: Option<&'static str>,
@@ -82,6 +84,10 @@ impl Case {
             inline_table: option("inline="),
             manifests,
         }
+    }
+
+    fn doubt(&self) -> Option<&'static str> {
+        self.warning.or(self.unknown)
     }
 
     /// Whether a `VirtualService` hands some of its routes to another.
@@ -309,6 +315,7 @@ fn check(server: &ApiServer, case: &Case) {
     server.kubectl(&CREATE, case.manifests).unwrap();
 
     check_first_install_and_upgrade(server, case);
+    check_doubt(server, case);
     check_notes(server, case);
     server
         .kubectl(&["delete", "--wait=false", "-f", "-"], case.manifests)
@@ -320,7 +327,7 @@ fn check_first_install_and_upgrade(server: &ApiServer, case: &Case) {
     let installed = server.render(case.target, &case.values_with("enabled", json!(false)));
     assert_eq!(
         installed.is_ok(),
-        case.finding.is_none(),
+        case.finding.or(case.doubt()).is_none(),
         "{:?}\n{}\n{}",
         installed.as_ref().err(),
         case.values,
@@ -328,21 +335,46 @@ fn check_first_install_and_upgrade(server: &ApiServer, case: &Case) {
     );
     if let Some(finding) = case.finding {
         assert_refused(installed, &format!("[{finding}]"));
-        let allowed = case.values_with("allowWarnings", json!([finding]));
+        let mut allowed = vec![finding, OF_EXAMPLES];
+        allowed.extend(case.warning);
+        let allowed = case.values_with("allowWarnings", json!(allowed));
         server.render(case.target, &allowed).unwrap();
         an_upgrade_warns(server, case, finding);
     }
 }
 
-fn check_notes(server: &ApiServer, case: &Case) {
-    if let Some(expected) = case.warning.or(case.unknown) {
-        let notes = server.first_notes(case.target, &case.values.to_string());
-        assert!(
-            notes.contains("WARNING: the checks can't tell") && notes.contains(expected),
-            "{notes}"
-        );
-    }
+/// A first install is refused until its doubts are accepted, and an upgrade passes with them.
+fn check_doubt(server: &ApiServer, case: &Case) {
+    let Some(doubt) = case.doubt() else {
+        return;
+    };
+    let render = |allowed: &[&str]| {
+        server.render(
+            case.target,
+            &case.values_with("allowWarnings", json!(allowed)),
+        )
+    };
 
+    let mut allowed = Vec::from_iter(case.finding.into_iter().chain([OF_EXAMPLES]));
+    let error = render(&allowed).unwrap_err();
+    assert!(
+        error.contains("the checks can't tell") && error.contains(doubt),
+        "{error}"
+    );
+
+    let entries = error
+        .lines()
+        .filter_map(|line| line.strip_suffix(']')?.rsplit_once('['));
+    allowed.extend(entries.map(|(_, entry)| entry));
+    allowed.dedup();
+    render(&allowed).unwrap();
+
+    server
+        .install(case.target, &case.values.to_string())
+        .unwrap();
+}
+
+fn check_notes(server: &ApiServer, case: &Case) {
     if let Some(table) = case.inline_table {
         let notes = server
             .install(case.target, &case.values.to_string())
@@ -413,12 +445,12 @@ fn a_policy_for_a_service_is_named_as_not_checked() {
     );
     for (service, warnings) in [("payments", kinds.len()), ("cart", 0)] {
         server.apply(&kinds.map(|kind| policy_for_service(kind, service)));
-        let notes = server.first_notes("envoy-gateway", &values);
-        assert_eq!(
-            notes.matches("has the target Service").count(),
-            warnings,
-            "{notes}"
-        );
+        let refusal = server
+            .render("envoy-gateway", &values)
+            .err()
+            .unwrap_or_default();
+        assert_eq!(refusal.is_empty(), warnings == 0, "{refusal}");
+        assert_eq!(refusal.matches("has the target Service").count(), warnings);
     }
 }
 

@@ -50,7 +50,11 @@ fn the_released_values_give_a_valid_filter_with_the_same_rules() {
     );
 
     for (target, values) in cases {
-        let filter = validated(&resources(target, values)).unwrap();
+        // Changed on purpose in 0.12.0: a first install must accept a header as the scope.
+        let mut values: Value = serde_json::from_str(values).unwrap();
+        values["allowWarnings"] = json!(["scope-forgeable"]);
+
+        let filter = validated(&resources(target, &values.to_string())).unwrap();
         assert_eq!(
             filter["defaults"]["scope"],
             json!([{"header": "x-account-id"}]),
@@ -131,7 +135,7 @@ fn a_warning_fails_the_job_unless_it_is_allowed() {
     let mut values =
         json!({"filter": {"rules": [{"name": "a", "match": {"path": {"prefix": "/a/:id"}}}]}});
     assert!(validated(&resources("istio-gateway", &values.to_string())).is_err());
-    values["allowWarnings"] = json!(["rule-path"]);
+    values["allowWarnings"] = json!(["rule-path", "scope-forgeable"]);
     validated(&resources("istio-gateway", &values.to_string())).unwrap();
 }
 
