@@ -277,8 +277,14 @@ fn what_a_listener_does_in_front_of_the_filter_is_compared() {
     // Each filter is added to those before it. Only the headers of the scope and of the key matter.
     for (filter, codes) in [
         (set_header("x-other", "1"), ""),
-        (set_header("x-account-id", "%REQ(x-user)%"), "changed-scope"),
-        (set_header("idempotency-key", "%REQ(x-key)%"), "changed-key"),
+        (
+            set_header("x-account-id", "%REQ(x-user)%"),
+            "uncertain-change",
+        ),
+        (
+            set_header("idempotency-key", "%REQ(x-key)%"),
+            "uncertain-change",
+        ),
     ] {
         folder.edit_manager(|manager| {
             let filters = manager["http_filters"].as_array_mut().unwrap();

@@ -14,7 +14,8 @@ async fn assert_only_its_checks_are_skipped(revocation: &str) -> String {
     let mut postgres = Postgres::start_with(&["autovacuum=off"]);
     let store = ordinary_user(&postgres);
     postgres.sql(revocation);
-    let shop = Shop::behind_run(&store, &[]).await;
+    // Without the function, `init` can't tell whether there are standbys.
+    let shop = Shop::behind_run(&store, &["--allow", "store-replica"]).await;
 
     shop.wait_log(HIDDEN).await;
     shop.wait_log("it has autovacuum off").await;

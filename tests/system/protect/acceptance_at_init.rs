@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use envoy_config::recipe;
 use testkit::cli::Ended;
 use testkit::files::read;
 use testkit::{Redis, exit};
@@ -75,7 +76,23 @@ fn init_refuses_a_header_as_the_scope_only_if_every_client_can_send_it() {
     }
 }
 
-/// The guides on loopback run in the tests of the book, and the recipes in `recipes`.
+#[test]
+fn each_recipe_passes_on_a_public_listener() {
+    for recipe in recipe::all() {
+        let folder = without_settings();
+        folder.edit("envoy.yaml", LOOPBACK, PUBLIC);
+        let is_api = recipe::APIS.iter().any(|api| api.name == recipe.name);
+        let scope = if is_api { "--scope authorization" } else { "" };
+        let name = recipe.name;
+
+        let init =
+            format!("init --envoy envoy.yaml {STORE} --recipe {name} {scope} --mode enforce");
+        folder.run(&init).expect(0, "wrote idempotency.yaml");
+        folder.protect_offline().expect(0, "wrote protected.yaml");
+    }
+}
+
+/// The other guides run in the tests of the book.
 #[test]
 fn the_envoy_of_the_compose_guide_passes_init_and_protect() {
     let folder = without_settings();

@@ -1,7 +1,7 @@
 //! What `protect` says about the size of the store, and that the module takes the quotas of a large
 //! one.
 
-use testkit::{FakeService, Port, Redis, RedisServer, assert_runs_once};
+use testkit::{FakeService, Port, Redis, RedisServer, assert_runs_once, exit};
 
 use super::{Folder, POSTGRES, REDIS};
 
@@ -80,26 +80,7 @@ fn a_change_that_lowers_the_sustained_rate_gets_a_warning() {
 }
 
 #[tokio::test]
-async fn a_redis_with_a_replica_gets_a_warning() {
-    const WARNING: &str = "Redis has a replica";
-    let primary = Redis::start().await;
-    let folder = Folder::new(&[&format!("store: redis://{}", primary.addr())]);
-    let alone = folder.run("protect").expect(0, "");
-    assert!(!alone.err.contains(WARNING), "{alone:?}");
-
-    let _replica = Redis::replica_of(primary.addr()).await;
-    primary
-        .wait_reply("INFO replication", "connected_slaves:1")
-        .await;
-
-    folder
-        .run("protect")
-        .expect(0, WARNING)
-        .expect(0, "--min-replicas");
-}
-
-#[tokio::test]
-async fn a_redis_behind_a_store_service_gets_the_same_warnings() {
+async fn a_redis_behind_a_store_service_gets_the_same_findings() {
     let primary = Redis::start_with(&["--maxmemory", "100mb"]).await;
     let _replica = Redis::replica_of(primary.addr()).await;
     primary
@@ -112,10 +93,13 @@ async fn a_redis_behind_a_store_service_gets_the_same_warnings() {
     ]);
     add_quotas(&folder, DEFAULT_QUOTAS);
 
+    folder.run("protect").expect(
+        exit::FINDINGS,
+        "start `run` or `serve-store` with --min-replicas",
+    );
     folder
-        .run("protect")
-        .expect(0, "Redis has 100 MiB, but the quotas")
-        .expect(0, "start `run` or `serve-store` with --min-replicas");
+        .run("protect --allow store-replica")
+        .expect(0, "Redis has 100 MiB, but the quotas");
 }
 
 #[test]

@@ -93,7 +93,8 @@ async fn a_redis_cluster_must_be_called_one() {
         &store,
         &format!("{store}\n  cluster: true"),
     );
-    folder.run("protect").expect(0, "");
+    // The cluster has replicas.
+    folder.run("protect --allow store-replica").expect(0, "");
     // This is Envoy's type for a Redis Cluster.
     assert!(
         folder

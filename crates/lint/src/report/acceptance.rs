@@ -29,15 +29,6 @@ impl Finding {
     pub fn describe(&self) -> String {
         format!("{} [{}]\n  -> {}", self.message, self.code, self.advice)
     }
-
-    /// The same, followed by the comment that accepts the finding for good in `file`.
-    pub fn describe_refusal(&self, file: &str) -> String {
-        format!(
-            "{}\n  -> {}",
-            self.describe(),
-            how_to_accept(self.code, file)
-        )
-    }
 }
 
 /// The comment that accepts the findings with this code.
