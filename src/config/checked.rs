@@ -157,6 +157,8 @@ pub struct Rule {
     pub key: KeyPolicy,
     /// `key.not_before`; `None` unless the format is `uuid7`.
     pub key_not_before: Option<UnixTime>,
+    /// How long the store remembers a key at least, which limits the age of a UUIDv7 key.
+    pub key_memory: Duration,
     /// `key.from`; without it, the key is in `header`.
     pub key_from: Vec<KeySource>,
     /// The body pointers of `key_from`, in order.

@@ -74,12 +74,6 @@ impl Config {
 
 #[doc(hidden)]
 impl Rule {
-    /// How long the store remembers a key at least, however its request ended.
-    #[must_use]
-    pub fn shortest_ttl(&self) -> Duration {
-        self.record_ttl.min(self.failed_ttl)
-    }
-
     /// How long a detached execution may take; `None` for an inline rule.
     #[must_use]
     pub const fn execute_timeout(&self) -> Option<Duration> {

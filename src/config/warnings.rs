@@ -231,37 +231,28 @@ fn warn_about_optional_body_key(rule: &SharedSettings, problems: &mut Problems) 
     }
 }
 
-/// Warns if `failed_ttl` is below `record_ttl`. A client that may retry for `record_ttl` is most
-/// likely to do so when it got no result.
+/// Warns if a written `failed_ttl` is below `record_ttl`.
 fn warn_about_failed_ttl(rule: &SharedSettings, problems: &mut Problems) {
     let keeps_failures = [&rule.on_failure, &rule.on_unknown]
         .iter()
         .any(|field| field.get() == Some(&OnFailure::Retain));
-    let Some((record_ttl, record_at)) = rule.record_ttl.effective() else {
+    let Some(record_ttl) = rule.record_ttl.get() else {
         return;
     };
-    let Some((failed_ttl, failed_at)) = rule.failed_ttl.effective() else {
+    let Some((failed_ttl, at)) = rule.failed_ttl.given() else {
         return;
     };
     if !keeps_failures || record_ttl <= failed_ttl {
         return;
     }
 
-    let (at, cause) = match (failed_at, record_at) {
-        (Some(at), _) => (at.to_owned(), "below record_ttl"),
-        (None, Some(at)) => {
-            let parent = at.rsplit_once('.').map_or(at, |(parent, _)| parent);
-            (format!("{parent}.failed_ttl"), "not set")
-        }
-        (None, None) => return,
-    };
     let record_ttl = shown(*record_ttl);
     let failed_ttl = shown(*failed_ttl);
     problems.warn(
-        &at,
+        at,
         format_args!(
-            "{cause}, so a request that has failed is forgotten after {failed_ttl}, and its retry then runs again: set it \
-             to the record_ttl of \"{record_ttl}\""
+            "below record_ttl, so a request that has failed is forgotten after {failed_ttl}, and its retry then runs again: \
+             set it to the record_ttl of \"{record_ttl}\""
         ),
     );
 }

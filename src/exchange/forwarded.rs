@@ -10,7 +10,6 @@ use super::replying::Rejection;
 use super::request::Request;
 use super::{ATTEMPT_HEADER, Effect, State, StepContext, Warning};
 use crate::clock::Timestamp;
-use crate::http::retry_guard::MAX_RETRIES_HEADER;
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
 use crate::record::Reason;
@@ -46,11 +45,8 @@ impl Request {
         cx.note_execution_start(&claim);
         // Later filters can tell from this filter state that the request is covered.
         cx.log_unfinished(&self.rule, &claim, protected);
-        cx.arm_retry_guard();
+        cx.restrict_router(&self.rule, self.is_guarded);
 
-        if self.has_single_attempt {
-            cx.push(Effect::SetRequestHeader(MAX_RETRIES_HEADER, "0".to_owned()));
-        }
         if claim.attempt > 1 {
             cx.push(Effect::SetRequestHeader(
                 ATTEMPT_HEADER,
@@ -188,6 +184,7 @@ impl Forwarded {
                 request_origin,
                 started,
                 protected,
+                is_guarded: false,
             }));
             return State::Done;
         }

@@ -10,9 +10,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::control::report_ignored_control_header;
+use super::router_retries::is_guarded;
 use super::{Effect, Forwarded, State, StepContext, StoreOp, Warning};
 use crate::clock::Timestamp;
 use crate::config::{LabelWord, Rule};
+use crate::http::headers::Attributes;
 use crate::metrics::Counter;
 use crate::record::encryption::LabelPart;
 use crate::record::{Provenance, Reason, in_flight_ttl};
@@ -178,6 +180,8 @@ pub struct Handover {
     pub(super) request_origin: Option<Vec<u8>>,
     pub(super) started: Timestamp,
     pub(super) protected: bool,
+    /// Whether the route of the next pass is marked as guarded.
+    pub(super) is_guarded: bool,
 }
 
 impl Handover {
@@ -209,6 +213,11 @@ impl Handover {
         }
     }
 
+    /// Reads the route of the next pass from its attributes.
+    pub fn note_route(&mut self, attributes: &dyn Attributes) {
+        self.is_guarded = is_guarded(attributes);
+    }
+
     /// Continues the claim in the next pass.
     pub(super) fn adopt(self, cx: &mut StepContext<'_>) -> State {
         let Self {
@@ -216,14 +225,16 @@ impl Handover {
             request_origin,
             started,
             protected,
+            is_guarded,
         } = self;
         lease.ran_before = Some(Reason::Redirected);
         // The reply to a pending renewal goes to the pass that requested it.
         lease.renewal = None;
 
         cx.count(Counter::HandedOver);
-        // The next pass is a new stream, without the filter state of the first.
-        cx.arm_retry_guard();
+        // The next pass is a new stream, without the filter state of the first, and the router has
+        // removed its header.
+        cx.restrict_router(&lease.rule, is_guarded);
 
         let forwarded = Forwarded {
             lease,

@@ -10,7 +10,8 @@ use super::identify::{
     Identity, PartialIdentity, Unclaimed, count_ignored_key, identify, start_hasher, too_large,
 };
 use super::replying::Rejection;
-use super::request::{HeadersToStrip, Request, needs_single_attempt};
+use super::request::{HeadersToStrip, Request};
+use super::router_retries::is_guarded;
 use super::service_route::ServiceRoute;
 use super::shadow::Shadow;
 use super::{Body, Effect, State, StepContext, Target, Warning};
@@ -213,7 +214,7 @@ impl Request {
             .first("origin")
             .filter(|origin| origin.len() <= MAX_ORIGIN_BYTES);
         let is_upload = rule.takes_any_size() && !end;
-        let config = &cx.env.config;
+        let target = Target::for_request(&rule, &cx.env.config, head);
 
         Self {
             key: identity.key,
@@ -226,8 +227,9 @@ impl Request {
             copy: None,
             is_body_open: false,
             upload: is_upload.then(|| head.headers.number("content-length").unwrap_or(u64::MAX)),
-            target: Target::for_request(&rule, config, head),
-            has_single_attempt: needs_single_attempt(&rule, config, head),
+            // A detached request rarely turns inline, so it is spared the call to Envoy.
+            is_guarded: target.is_none() && is_guarded(head.attributes),
+            target,
             route: ServiceRoute::for_request(&rule, head),
             service_wait: None,
             rule,

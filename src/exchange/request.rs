@@ -5,10 +5,9 @@ use std::rc::Rc;
 use super::service_route::ServiceRoute;
 use super::{Effect, StepContext, Target};
 use crate::clock::Timestamp;
-use crate::config::{Config, Rule};
+use crate::config::Rule;
 use crate::http::header_names::{COPIES, REMOVED};
-use crate::http::headers::{HeaderBlock, RequestHead};
-use crate::http::retry_guard::SINGLE_ATTEMPT_MARKS;
+use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Reservation;
 use crate::record::{Owner, Provenance};
 use crate::request::key::{IdempotencyKey, StoreKey};
@@ -35,8 +34,8 @@ pub(super) struct Request {
     pub upload: Option<u64>,
     /// Where a detached execution goes. `None` if the request runs inline.
     pub target: Option<Target>,
-    /// If the request runs inline, as trailers can still make it, the router must not retry it.
-    pub has_single_attempt: bool,
+    /// Whether the request is meant to run inline, on a route that is marked as guarded.
+    pub is_guarded: bool,
     /// Empty unless the rule has `wait_for_service`.
     pub route: ServiceRoute,
     /// Set once the request has waited for its service.
@@ -52,21 +51,6 @@ pub(super) struct ServiceWait {
     pub has_turn: bool,
     pub _service_slot: Reservation,
     pub _waiter_slot: Reservation,
-}
-
-/// Whether a request that runs inline must forbid the router's retries, because a mark says that
-/// only the execution listeners have the retry guard. Only a mesh sets such a mark, along with
-/// `execute_if`, so other requests are spared the calls to Envoy.
-pub(super) fn needs_single_attempt(rule: &Rule, config: &Config, head: &RequestHead<'_>) -> bool {
-    if rule.trust_route_retries || config.execute_if.is_empty() {
-        return false;
-    }
-
-    SINGLE_ATTEMPT_MARKS.iter().any(|path| {
-        head.attributes
-            .attribute(path)
-            .is_some_and(|value| value == b"true")
-    })
 }
 
 /// Request headers to strip before forwarding.

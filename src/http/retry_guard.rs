@@ -16,21 +16,23 @@ pub const ATTEMPTS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "atte
 /// Replaces `response.code_details` where those of the last attempt would mislead.
 pub const DETAILS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "details"];
 
-/// The field that is `"true"` where the clients' router lacks the guard, because a control plane
-/// owns it. It is metadata and not a setting, so that an earlier module ignores it.
-pub const SINGLE_ATTEMPT: &str = "single_attempt";
+/// The field of a route's metadata that is `"true"` where the guard stops the route's retries. On
+/// any other route, the filter limits the router to one attempt. It is metadata and not a setting,
+/// so that an earlier module ignores it.
+pub const GUARDED: &str = "guarded";
 
-/// The places of that field. Istio can mark routes, and Envoy Gateway only the node.
-pub const SINGLE_ATTEMPT_MARKS: [[&str; 5]; 2] = [
-    [
-        "xds",
-        "route_metadata",
-        "filter_metadata",
-        NAMESPACE,
-        SINGLE_ATTEMPT,
-    ],
-    ["xds", "node", "metadata", NAMESPACE, SINGLE_ATTEMPT],
+/// The place of that field.
+pub const GUARDED_MARK: [&str; 5] = [
+    "xds",
+    "route_metadata",
+    "filter_metadata",
+    NAMESPACE,
+    GUARDED,
 ];
+
+/// The field in the metadata of a route or a node without which a module of 0.11.0 or earlier
+/// doesn't limit the router.
+pub const SINGLE_ATTEMPT: &str = "single_attempt";
 
 /// The router takes this header over the number of retries in any policy, and removes it.
 pub const MAX_RETRIES_HEADER: &str = "x-envoy-max-retries";

@@ -35,7 +35,10 @@ impl<H: Host> Worker<H> {
     /// Handles request headers. If no exchange is returned, the host can skip the stream's other
     /// callbacks.
     pub fn on_request_head(&mut self, stream: StreamId, end: bool) -> (Action, Option<ExchangeId>) {
-        if let Some(handover) = self.services.adopt(stream) {
+        if let Some(mut handover) = self.services.adopt(stream) {
+            let host = &self.services.host;
+            handover.note_route(&StreamAttributes { host, stream });
+
             let event = Event::Adopted(Box::new(handover));
             return self.begin_with(stream, Exchange::default(), event);
         }

@@ -180,7 +180,7 @@ fn what_is_left_out_of_a_rule_has_the_documented_default() {
 
     assert_eq!(rule.on_failure, OnFailure::Retain);
     assert_eq!(rule.on_unknown, OnFailure::Retain);
-    assert_eq!(rule.on_abandoned, OnAbandoned::Takeover);
+    assert_eq!(rule.on_abandoned, OnAbandoned::Retain);
     assert_eq!(rule.in_flight, InFlight::Reject);
     assert_eq!(rule.wait_timeout, Duration::from_secs(10));
     assert!(!rule.trust_route_retries);
@@ -449,7 +449,7 @@ fn a_detached_rule_retains_what_was_abandoned_unless_it_says_otherwise() {
         // The first two rules are detached, and only the second sets `on_abandoned`.
         (detached(30_000), OnAbandoned::Retain),
         (detached(100), OnAbandoned::Takeover),
-        (Execution::Inline, OnAbandoned::Takeover),
+        (Execution::Inline, OnAbandoned::Retain),
     ];
     assert_eq!(rules, expected);
 }

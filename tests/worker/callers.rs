@@ -286,7 +286,7 @@ fn a_client_can_not_make_envoy_send_a_covered_request_again() {
         let id = proxy.send(&request);
         let left = lines
             .iter()
-            .filter(|(name, _)| proxy.forwarded[&id].line(name).is_some())
+            .filter(|(name, value)| proxy.forwarded[&id].line(name) == Some(value))
             .count();
         assert_eq!((proxy.executions.len(), left), (1, expected));
     }

@@ -91,7 +91,7 @@ fn the_fingerprint_is_compared_first_whatever_the_records_state() {
 
 #[test]
 fn a_crash_heals_after_the_lease_and_not_after_the_records_life() {
-    let mut proxy = proxy();
+    let mut proxy = with_rule(json!({"on_abandoned": "takeover"}));
     proxy.post("k", "b");
     let mut next = crash(proxy);
 
@@ -131,7 +131,7 @@ fn the_409_after_a_crash_promises_no_response() {
 /// The first attempt may have run, so releasing the second must not delete the record.
 #[test]
 fn a_released_takeover_keeps_the_fingerprint_and_the_attempt_count() {
-    let mut proxy = proxy();
+    let mut proxy = with_rule(json!({"on_abandoned": "takeover"}));
     proxy.post("k", "b");
     let mut next = crash(proxy);
     next.pass(SECOND * 61);
@@ -164,7 +164,7 @@ fn a_slow_execution_keeps_its_lease_while_its_exchange_lives() {
 
 #[test]
 fn an_owner_that_lost_its_lease_says_so_and_never_overwrites() {
-    let mut slow = proxy();
+    let mut slow = with_rule(json!({"on_abandoned": "takeover"}));
     let first = slow.post("k", "b");
 
     let mut other = slow.another();
@@ -384,8 +384,8 @@ fn a_renewal_asks_for_the_whole_lease() {
     // A renewal is due after a third of the lease.
     proxy.pass(SECOND * 21);
     let renewal = proxy.next_request().unwrap();
-    // The defaults: a minute and a day.
-    let (lock_ttl, record_ttl) = (SECOND * 60, SECOND * 86_400);
+    // The defaults: a minute, after which an abandoned record lasts for a day.
+    let (lock_ttl, record_ttl) = (SECOND * 60, SECOND * (60 + 86_400));
     assert!(
         matches!(&renewal.operation, Operation::Write(_, write) if *write == Write::Renew { lock_ttl, record_ttl })
     );

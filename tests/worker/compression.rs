@@ -411,7 +411,10 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
 /// inflate a response.
 #[test]
 fn the_response_of_a_takeover_is_not_compressed() {
-    let (mut crashed, mut store) = (worker("compact", false), ReferenceStore::default());
+    let rule = json!({"on_abandoned": "takeover"});
+    let whole = configuration(&settings("compact", false), &rule);
+    let mut crashed = Proxy::with_remote_store(&Memory::default(), &whole);
+    let mut store = ReferenceStore::default();
     crashed.claim_from(&mut store, "b");
 
     // Two leases later, a worker that has seen no outage of the store takes over.

@@ -44,8 +44,8 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
     for (kind, request, answer, expected) in [
         ("a safe request", get, SERVICE_ANSWERS, Cost { calls: 1, with_bytes: 1 }),
         ("a request that no rule covers", uncovered(), SERVICE_ANSWERS, Cost { calls: 2, with_bytes: 1 }),
-        ("a first execution", Request::post("another", "b"), SERVICE_ANSWERS, Cost { calls: 21, with_bytes: 5 }),
-        ("a replay", Request::post("k", "b"), REPLAYED, Cost { calls: 13, with_bytes: 5 }),
+        ("a first execution", Request::post("another", "b"), SERVICE_ANSWERS, Cost { calls: 23, with_bytes: 5 }),
+        ("a replay", Request::post("k", "b"), REPLAYED, Cost { calls: 14, with_bytes: 5 }),
     ] {
         assert_eq!(host_calls_of(&mut proxy, &request, answer, |_| {}), expected, "{kind}");
     }
@@ -116,7 +116,7 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
     assert_eq!(
         first_execution,
         Cost {
-            calls: 27,
+            calls: 29,
             with_bytes: 6
         }
     );
@@ -125,7 +125,7 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
     assert_eq!(
         replay,
         Cost {
-            calls: 16,
+            calls: 17,
             with_bytes: 4
         }
     );

@@ -730,34 +730,22 @@ fn a_request_goes_to_the_first_execution_listener_whose_conditions_hold() {
     }
 }
 
-/// The request fails `execute_if`, so it runs inline. Its client asks for five retries, which the
-/// filter sets to 0, leaves alone, or removes.
+/// The request fails `execute_if`, so it runs inline. Its client asks for five retries.
 #[test]
-fn an_inline_request_forbids_retries_where_a_mark_says_that_the_router_has_no_guard() {
-    const ON_ROUTE: &str =
-        "xds/route_metadata/filter_metadata/idempotency_retry_guard/single_attempt";
-    const ON_NODE: &str = "xds/node/metadata/idempotency_retry_guard/single_attempt";
-
-    for (mark, is_trusted, expected) in [
-        (ON_ROUTE, false, Some("0")),
-        (ON_NODE, false, Some("0")),
-        (ON_NODE, true, Some("5")),
-        ("xds/node/metadata/other", false, None),
-    ] {
+fn a_request_of_a_detached_rule_that_runs_inline_forbids_retries() {
+    for (is_trusted, expected) in [(false, "0"), (true, "5")] {
         let top = json!({"execute_if": on_chain("http")});
         let rule = json!({"trust_route_retries": is_trusted});
         let mut proxy = Proxy::new(
             &Memory::default(),
             &Kind::Listener.configuration(&top, &rule),
         );
-        let request = Request::post("k", "amount=1").attribute(mark, "true");
-        proxy.send(&request.with("x-envoy-max-retries", "5"));
+        proxy.send(&Request::post("k", "amount=1").with("x-envoy-max-retries", "5"));
 
         assert_eq!(proxy.executions.len(), 1);
         assert_eq!(
             proxy.forwarded[&proxy.executions[0]].line("x-envoy-max-retries"),
-            expected,
-            "{mark}"
+            Some(expected)
         );
     }
 }
@@ -769,12 +757,7 @@ fn a_request_that_turns_inline_by_its_trailers_forbids_retries_too() {
         &Memory::default(),
         &Kind::Listener.configuration(&top, &json!({})),
     );
-    let request = Request::post("k", "")
-        .attribute("xds/filter_chain_name", "http")
-        .attribute(
-            "xds/node/metadata/idempotency_retry_guard/single_attempt",
-            "true",
-        );
+    let request = Request::post("k", "").attribute("xds/filter_chain_name", "http");
 
     let id = proxy.begin(&request);
     proxy.request_body(id, "amount=1", MORE_FOLLOWS);

@@ -380,3 +380,25 @@ fn shadow_mode_only_counts() {
         );
     }
 }
+
+/// An earlier release has kept such a rule's failures for only 24 hours, so a key of that age may
+/// have run although it has no record.
+#[test]
+fn an_unwritten_failed_ttl_limits_the_age_of_a_key_to_a_day() {
+    let week = json!({"key": {"format": "uuid7"}, "record_ttl": "7d"});
+    let mut written = week.clone();
+    written["failed_ttl"] = json!("7d");
+
+    for (rule, hours, expected, executions) in [
+        (&week, 23, "201 paid", 1),
+        (&week, 25, "424 forgotten", 0),
+        (&written, 25, "201 paid", 1),
+    ] {
+        let mut worker = WorkerWithStore::open(Store::Embedded, &json!({}));
+        worker.proxy = Proxy::new(&worker.memory, &configuration(&json!({}), rule));
+        worker.set_clock(START);
+
+        assert_eq!(worker.pay(&key_of(START - hours * 60 * MINUTE)), expected);
+        assert_eq!(worker.proxy.executions.len(), executions);
+    }
+}

@@ -269,7 +269,7 @@ fn a_header_in_key_from_needs_no_extra_host_calls() {
         "comparing by value must not read the body a second time"
     );
     // The number is measured, and pinned so that no new read goes unnoticed.
-    assert_eq!(usual, 7);
+    assert_eq!(usual, 8);
 }
 
 #[test]

@@ -287,7 +287,7 @@ fn spilled_writes_follow_a_renamed_cluster_and_never_go_to_another_redis() {
 /// Redis therefore doesn't show that the writes of `old` belong there.
 #[test]
 fn a_redirect_that_two_stores_have_draws_no_spilled_write_to_the_wrong_one() {
-    let rule = json!({"lock_ttl": "3s", "commit": "after_response"});
+    let rule = json!({"lock_ttl": "3s", "on_abandoned": "takeover", "commit": "after_response"});
     let (mut old, mut redis) = on_redis(json!({}), rule.clone());
     let mut successor = old.another();
     let elsewhere = json!({"store": {"redis": {"cluster": "elsewhere"}}});

@@ -208,10 +208,12 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
 #[test]
 fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
     let memory = Memory::default();
-    let plain = configuration(&json!({}), &json!({}));
+    let rule = json!({"on_abandoned": "takeover"});
+    let plain = configuration(&json!({}), &rule);
+    let sealed = configuration(&protect(&["1"], Some("1")), &rule);
     for (key, before, after, expected) in [
-        ("turned-on", &plain, &sealing(), "forwarded"),
-        ("turned-off", &sealing(), &plain, "422 mismatch"),
+        ("turned-on", &plain, &sealed, "forwarded"),
+        ("turned-off", &sealed, &plain, "422 mismatch"),
     ] {
         let mut crashed = Proxy::new(&memory, before);
         crashed.post(key, "amount=1");

@@ -13,19 +13,25 @@ use std::time::Duration;
 use idempotency::metrics::Counter;
 use idempotency::store::redis::script::Script;
 use idempotency::store::redis::{Answer, SCRIPTS};
-use serde_json::json;
+use serde_json::{Value, json};
 use simulation::proxy::{Call, Memory, Proxy, carry_out};
 use simulation::reference::ReferenceStore;
 
 use crate::redis::on_redis;
 use crate::{SECOND, configuration, proxy, with_remote_store};
 
+/// A rule with this lease, under which an abandoned request runs again.
+fn taking_over(lock_ttl: &str) -> Value {
+    json!({"lock_ttl": lock_ttl, "on_abandoned": "takeover"})
+}
+
 /// A worker that ends hands at most 32 MiB of responses to its successor. Beyond that, it records
 /// only that they ran.
 #[test]
 fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
     let keys = ["a", "b", "c"];
-    let rule = json!({"lock_ttl": "3s", "max_response_body_bytes": 16 << 20});
+    let rule =
+        json!({"lock_ttl": "3s", "on_abandoned": "takeover", "max_response_body_bytes": 16 << 20});
     let (mut old, mut redis) = on_redis(json!({}), rule);
     let mut new = old.another();
 
@@ -60,7 +66,7 @@ fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
 /// would come only as the lease ends.
 #[test]
 fn a_lease_survives_two_renewals_that_fail() {
-    let (mut owner, mut redis) = on_redis(json!({}), json!({}));
+    let (mut owner, mut redis) = on_redis(json!({}), taking_over("60s"));
     // Redis always answers this worker, so no outage keeps it from taking over.
     let mut other = owner.another();
     assert_eq!(redis.retry(&mut owner, "b"), "forwarded");
@@ -167,7 +173,10 @@ fn under_retain_a_worker_that_starts_late_in_an_outage_calls_no_running_payment_
 
 #[test]
 fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
-    let (mut slow, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
+    let (mut slow, mut store) = (
+        with_remote_store(taking_over("60s")),
+        ReferenceStore::default(),
+    );
     let mut other = slow.another();
     slow.post("k", "b");
     let claim = slow.next_request().unwrap();
@@ -190,7 +199,10 @@ fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
 /// between these two passes, and another worker takes over.
 #[test]
 fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
-    let (mut slow, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
+    let (mut slow, mut store) = (
+        with_remote_store(taking_over("60s")),
+        ReferenceStore::default(),
+    );
     let mut other = slow.another();
     let first = slow.claim_from(&mut store, "b");
 
@@ -245,7 +257,7 @@ fn a_detached_request_whose_lease_ended_does_not_leave() {
 /// Only this response's write times out. Its retries must not starve the lease renewals.
 #[test]
 fn a_response_that_redis_never_answers_for_keeps_its_lease() {
-    let (mut owner, mut redis) = on_redis(json!({"timeout": "4s"}), json!({"lock_ttl": "16s"}));
+    let (mut owner, mut redis) = on_redis(json!({"timeout": "4s"}), taking_over("16s"));
     let mut other = owner.another();
     other.post("another", "b");
     redis.serve(&mut other);
@@ -331,7 +343,10 @@ fn a_response_with_the_refusal_of_another_call_is_no_refusal() {
 /// A new worker has had no reply yet, so it cannot know of the outage.
 #[test]
 fn a_new_worker_takes_nothing_over_right_after_an_outage() {
-    let (mut owner, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
+    let (mut owner, mut store) = (
+        with_remote_store(taking_over("60s")),
+        ReferenceStore::default(),
+    );
     let mut new = owner.another();
     owner.claim_from(&mut store, "b");
 
@@ -354,7 +369,7 @@ fn a_new_worker_takes_nothing_over_right_after_an_outage() {
 /// updates would prevent all takeovers.
 #[test]
 fn a_new_worker_knows_from_others_that_the_store_answers() {
-    let (mut gone, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
+    let (mut gone, mut redis) = on_redis(json!({}), taking_over("6s"));
     let mut other = gone.another();
     gone.post("k", "b");
     redis.serve(&mut gone);
@@ -370,7 +385,7 @@ fn a_new_worker_knows_from_others_that_the_store_answers() {
 /// Workers resume one by one, and the first must not assume that the others are dead.
 #[test]
 fn a_process_that_slept_takes_nothing_over_from_itself() {
-    let (mut owner, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
+    let (mut owner, mut redis) = on_redis(json!({}), taking_over("6s"));
     let mut other = owner.another();
     owner.post("k", "b");
     redis.serve(&mut owner);
@@ -443,8 +458,7 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
         (true, "250ms", "6s"),
         (true, "4s", "16s"),
     ] {
-        let (mut owner, mut redis) =
-            on_redis(json!({"timeout": timeout}), json!({"lock_ttl": lock_ttl}));
+        let (mut owner, mut redis) = on_redis(json!({"timeout": timeout}), taking_over(lock_ttl));
         let mut other = owner.another();
         let id = owner.post("k", "b");
         redis.serve(&mut owner);
@@ -485,7 +499,7 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
 /// Each request refused in an outage queues a release. Renewals must not wait behind them.
 #[test]
 fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
-    let (mut proxy, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
+    let (mut proxy, mut redis) = on_redis(json!({}), taking_over("6s"));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
 
     // Redis answers nothing from here on, so these requests are refused and each leaves a release.
@@ -517,7 +531,7 @@ fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
 /// A dead owner is still detected after an outage.
 #[test]
 fn a_takeover_after_an_outage_is_only_delayed() {
-    let (mut owner, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
+    let (mut owner, mut redis) = on_redis(json!({}), taking_over("6s"));
     let mut other = owner.another();
     owner.post("k", "b");
     redis.serve(&mut owner);
@@ -546,7 +560,7 @@ fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
         let mut most_runs = 0;
         // The jump comes at five moments of the first minute.
         for second_of_jump in (0..60).step_by(12) {
-            let (mut owner, mut redis) = on_redis(json!({}), json!({}));
+            let (mut owner, mut redis) = on_redis(json!({}), taking_over("60s"));
             redis.ahead = AHEAD;
             let mut other = owner.another();
             other.post("another", "b");
@@ -577,7 +591,7 @@ fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
 /// must still not take over the lease that the owner could not renew.
 #[test]
 fn no_request_is_taken_over_after_redis_has_refused_only_writes() {
-    let (mut owner, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
+    let (mut owner, mut redis) = on_redis(json!({}), taking_over("6s"));
     let mut other = owner.another();
     assert_eq!(redis.retry(&mut owner, "b"), "forwarded");
     let finished = other.post("another", "b");

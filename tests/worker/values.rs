@@ -272,7 +272,7 @@ fn worker_with(memory: &Memory, fingerprint: Value) -> Proxy {
         memory,
         &configuration(
             &json!({}),
-            &json!({"fingerprint": fingerprint, "lock_ttl": "10s"}),
+            &json!({"fingerprint": fingerprint, "lock_ttl": "10s", "on_abandoned": "takeover"}),
         ),
     )
 }

@@ -75,8 +75,8 @@ pub fn warn_of_listener(
             "routes from RDS, from scoped_routes or from a matcher are not changed, and keep their timeouts\n  -> make \
              sure, now and whenever these routes change, that none of them hedges or mirrors a request that a rule \
              covers, or has retries that the retry guard can't stop. The retry guard is what keeps the router from \
-             sending a request twice. A route that retries refused HTTP/2 streams needs metadata for the retry guard: \
-             see docs/reference/execution.md#refused-http2-streams. Alternatively, list the routes in route_config, \
+             sending a request twice. A route needs metadata for the retry guard to retry an inline request, or a \
+             refused HTTP/2 stream: see docs/reference/execution.md#the-retry-guard. Alternatively, list the routes in route_config, \
              which ends this warning",
         );
         warnings.add(Harm::ChosenRisk, [warning]);

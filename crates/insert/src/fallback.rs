@@ -296,7 +296,7 @@ pub fn with_inline_rules(
             settings::remove(written, &DETACHED_ONLY);
             settings::set(written, "execution", "inline".into());
 
-            // Only a detached rule retains by default.
+            // An inline rule may take over by default.
             if rule.on_abandoned == OnAbandoned::Retain {
                 settings::set(written, "on_abandoned", "retain".into());
             }

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 use envoy_config::blocks::{Gate, GuardFilter, Passes, RetryGuard};
-use idempotency::http::retry_guard::NAMESPACE;
+use idempotency::http::retry_guard::{GUARDED, NAMESPACE};
 use idempotency_manifest::edit::{EditError, Part};
 
 use crate::chain::FILTERS;
@@ -74,6 +74,19 @@ pub fn add_to_router(router: &mut Part, filters: [impl Display; 2]) -> Result<()
 
 /// Marks the route's metadata with `only_safe_resets`, so that the guard lets it retry resets.
 pub fn mark_only_safe_resets(route: &mut Part) -> Result<(), EditError> {
-    let settings = format!("{{ {}: true }}", RetryGuard::ONLY_SAFE_RESETS);
-    metadata::set(route, NAMESPACE, &settings)
+    mark(route, RetryGuard::ONLY_SAFE_RESETS, "true")
+}
+
+/// Marks the route as guarded, so that the filter leaves the retries of an inline request to the
+/// guard.
+pub fn mark_guarded(route: &mut Part) -> Result<(), EditError> {
+    // The filter reads this field as a string.
+    mark(route, GUARDED, "\"true\"")
+}
+
+fn mark(route: &mut Part, field: &str, yaml: &str) -> Result<(), EditError> {
+    let settings = field_or_empty(metadata::namespaces(route)?, NAMESPACE)?;
+    settings.set(field, Part::parse(yaml)?.copy());
+
+    Ok(())
 }

@@ -4,10 +4,14 @@ use idempotency_manifest::edit::{EditError, Part};
 
 /// Sets a namespace of the part's `filter_metadata` to this YAML.
 pub fn set(part: &mut Part, namespace: &str, yaml: &str) -> Result<(), EditError> {
-    let namespaces = field_or_empty(field_or_empty(part, "metadata")?, "filter_metadata")?;
-    namespaces.set(namespace, Part::parse(yaml)?.copy());
+    namespaces(part)?.set(namespace, Part::parse(yaml)?.copy());
 
     Ok(())
+}
+
+/// Returns the part's `filter_metadata`, and first adds it if it is missing.
+pub fn namespaces(part: &mut Part) -> Result<&mut Part, EditError> {
+    field_or_empty(field_or_empty(part, "metadata")?, "filter_metadata")
 }
 
 /// Returns a field of `parent`, and first adds it as an empty mapping if it is missing.

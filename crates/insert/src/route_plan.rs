@@ -27,6 +27,9 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     /// Why requests that no rule covers lose their retries on that copy, if any may.
     pub uncovered_loss: Option<GuardGap>,
+    /// Whether the retry guard runs on the route in the listener for clients, and stops all its
+    /// unsafe retries.
+    pub is_guarded: bool,
     pub resets: Resets,
     pub pinned_retries: PinnedRetries,
     /// Whether its detached requests are still retried if they have not reached the service.
@@ -234,6 +237,9 @@ impl<'m> Planner<'m> {
             takes,
             faults,
             uncovered_loss: retry_gap.filter(|_| self.may_take_uncovered(visited, takes)),
+            is_guarded: self.guarded.main_listener()
+                && takes != Takes::Detours
+                && retries.verdict(Mechanism::Guard, self.config).is_stopped,
             resets,
             pinned_retries: self.pinned_retries(&retries),
             keeps_safe_retries: takes != Takes::Detours

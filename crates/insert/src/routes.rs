@@ -182,6 +182,11 @@ impl Routes {
     /// Carries out one plan in its virtual host: marks the route for the retry guard, and inserts
     /// copies in front of it that take the covered requests with safe settings.
     fn apply(&self, plan: &Plan, host: &mut Part) -> Result<(), Error> {
+        // A route without retries is marked too, because the header by which the filter would limit
+        // the router makes Envoy choose the route again.
+        if plan.is_guarded {
+            guard::mark_guarded(route_of(plan, host)?)?;
+        }
         if plan.resets == Resets::Marked {
             guard::mark_only_safe_resets(route_of(plan, host)?)?;
         }

@@ -10,6 +10,20 @@ use crate::config::settings::{KeyFormat, KeySettings, SharedSettings, in_rule};
 /// With a shorter TTL, the margin for clocks would take much of the time in which a key may run.
 const MIN_TTL: Duration = Duration::from_secs(3600);
 
+/// The shortest time for which any release keeps a failure if `failed_ttl` is not written.
+const MIN_DEFAULT_FAILED_TTL: Duration = Duration::from_hours(24);
+
+/// Returns how long the store remembers a key at least, however its request ended and whichever
+/// release wrote its record.
+pub(super) fn key_memory(rule: &SharedSettings) -> Option<Duration> {
+    let failed_ttl = match rule.failed_ttl.given() {
+        Some((failed_ttl, _)) => *failed_ttl,
+        None => MIN_DEFAULT_FAILED_TTL,
+    };
+
+    Some(rule.record_ttl.value()?.min(failed_ttl))
+}
+
 /// Checks a rule, after `defaults` are merged in.
 pub(super) fn check_key_age(rule: &SharedSettings, problems: &mut Problems) {
     let Some(key) = rule.key.get() else {

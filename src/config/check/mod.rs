@@ -131,6 +131,10 @@ fn take_rules_with_defaults(settings: &mut PluginSettings) -> Vec<RuleSettings> 
         // An optional object that is in the rule but not in `defaults` still lacks its built-in
         // defaults.
         rule.shared.fill_defaults();
+
+        // A client that may retry for `record_ttl` is most likely to do so when it got no result.
+        let record_ttl = rule.shared.record_ttl.value();
+        rule.shared.failed_ttl.raise_built_in(record_ttl);
     }
     rules
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::key_age::key_memory;
 use crate::config::checked::{Execution, Rule};
 use crate::config::event_streams::EventStreams;
 use crate::config::grpc::{GrpcCalls, GrpcPolicy};
@@ -12,7 +13,7 @@ use crate::config::reader::field::Field;
 use crate::config::reader::value::SizeLimit;
 use crate::config::refusals::Refusals;
 use crate::config::settings::{
-    ExecutionKind, KeyFormat, KeyPolicy, MatchSettings, Mode, OnAbandoned, PathSettings,
+    ExecutionKind, KeyFormat, KeyPolicy, MatchSettings, Mode, OnAbandoned, OnFailure, PathSettings,
     RuleSettings, SharedSettings, Unprotectable, in_rule,
 };
 use crate::config::statuses::StatusRules;
@@ -85,6 +86,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
             syntax: key.syntax.value()?,
         },
         key_not_before,
+        key_memory: key_memory(shared)?,
         key_from,
         key_pointers,
         missing_key: shared.missing_key.value()?,
@@ -150,14 +152,16 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     })
 }
 
-/// Returns the rule's `on_abandoned`. Unless it is given, a detached rule retains: if the client
-/// has left, the record is the only trace of the execution.
+/// Returns the rule's `on_abandoned`. Unless it is given, an inline rule with `on_unknown: release`
+/// takes over, because its user has asked for a second attempt. A detached rule retains even then:
+/// if the client has left, the record is the only trace of the execution.
 fn on_abandoned(rule: &SharedSettings, execution: Execution) -> Option<OnAbandoned> {
     let (on_abandoned, given_at) = rule.on_abandoned.effective()?;
-    let is_detached = matches!(execution, Execution::Detached { .. });
+    let allows_second_attempt =
+        matches!(execution, Execution::Inline) && rule.on_unknown.value()? == OnFailure::Release;
 
-    if is_detached && given_at.is_none() {
-        Some(OnAbandoned::Retain)
+    if allows_second_attempt && given_at.is_none() {
+        Some(OnAbandoned::Takeover)
     } else {
         Some(*on_abandoned)
     }

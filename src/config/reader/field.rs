@@ -80,6 +80,16 @@ impl<T: Value> Field<T> {
         }
     }
 
+    /// Raises a built-in default to `minimum`. A given value stays.
+    pub(crate) fn raise_built_in(&mut self, minimum: Option<T>)
+    where
+        T: Ord,
+    {
+        if self.path.is_none() {
+            self.value = self.value.take().max(minimum);
+        }
+    }
+
     pub(crate) fn value(&self) -> Option<T> {
         self.value.clone()
     }

@@ -176,8 +176,8 @@ settings! {
         lock_ttl: Duration [Span("100ms", MAX_DURATION, "60s")] = "60s";
         /// How long a completed record is kept and replayed: at least 2 × `lock_ttl`.
         record_ttl: Duration [Span("1ms", MAX_DURATION, "60s")] = "24h";
-        /// How long a failed record is kept: at least 2 × `lock_ttl`. Raise it with `record_ttl`,
-        /// or a late retry runs again.
+        /// How long a failed record is kept: at least 2 × `lock_ttl`. Unless you set it, it is
+        /// `record_ttl` if that is longer than the default.
         failed_ttl: Duration [Span("1ms", MAX_DURATION, "60s")] = "24h";
         /// Responses that are kept and replayed.
         replay_statuses: Vec<ListedStatus> [REPLAYED] = ["2xx", "3xx", "4xx"];
@@ -195,17 +195,19 @@ settings! {
         /// What happens to the claim after a timeout, a reset or an incomplete response, or when
         /// the client disconnected.
         on_unknown: OnFailure = "retain";
-        /// What happens to a record whose lease has expired. The default of a detached rule is
-        /// `"retain"`.
-        on_abandoned: OnAbandoned = "takeover";
+        /// What happens to a record whose lease has expired. The default of an inline rule with
+        /// `on_unknown` `"release"` is `"takeover"`.
+        on_abandoned: OnAbandoned = "retain";
         in_flight: InFlight = "reject";
         /// How long a request waits if `in_flight` is `"wait"`: at least `store.redis.timeout`.
         /// Then it gets 409.
         wait_timeout: Duration [Span("100ms", "5m", "10s")] = "10s";
         /// Set it if retries below this filter resend only what never reached the upstream. The
-        /// filter can't check that. Without it, request headers by which a client makes Envoy retry
-        /// (`x-envoy-retry-on`, …) are [removed](#headers). Leave it off if [the retry
-        /// guard](reference/execution.md#the-retry-guard) stops the router's retries.
+        /// filter can't check that. Without it, the router makes [one
+        /// attempt](reference/execution.md#one-attempt) for an inline request, and request headers
+        /// by which a client makes Envoy retry (`x-envoy-retry-on`, …) are [removed](#headers).
+        /// Leave it off if [the retry guard](reference/execution.md#the-retry-guard) stops the
+        /// router's retries.
         trust_route_retries: bool = false;
         commit: Commit = "before_response_end";
         execution: ExecutionKind = "inline";

@@ -34,7 +34,7 @@ impl IdempotencyKey {
         }
 
         let born = self.born();
-        let memory = rule.shortest_ttl().saturating_sub(MARGIN);
+        let memory = rule.key_memory.saturating_sub(MARGIN);
         born.after(memory) <= now || rule.key_not_before.is_some_and(|first| born < first)
     }
 

@@ -611,8 +611,10 @@ fn plugin(store: Store, envoy: usize, push: u64) -> Value {
             "max_response_body_bytes": MAX_KEPT,
         });
         let more = match rule {
-            Rule::Takeover => json!({}),
-            Rule::Wait => json!({"in_flight": "wait", "wait_timeout": "2s"}),
+            Rule::Takeover => json!({"on_abandoned": "takeover"}),
+            Rule::Wait => {
+                json!({"in_flight": "wait", "wait_timeout": "2s", "on_abandoned": "takeover"})
+            }
             Rule::Retain => json!({"on_abandoned": "retain"}),
             Rule::Atomic => json!({"on_failure": "release", "on_unknown": "release"}),
             Rule::Detached => json!({"execution": "detached", "execute_timeout": "20s"}),

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use testkit::envoy::config::{cluster, lua};
+use testkit::envoy::config::{cluster, guarded_metadata, lua};
 use testkit::*;
 
 /// The default route, and one for each header `x-route: <name>`.
@@ -508,13 +508,13 @@ async fn assert_safe_route_runs_once_for_each_request(
     }
 }
 
-/// Without the retry guard, nothing stops Envoy's router from sending a claimed request again. A
-/// route is safe if it retries only requests that were not sent. The checks share one Envoy. See
-/// istio/istio#13851 and envoyproxy/envoy#68.
+/// If a route is marked as guarded but has no retry guard, nothing stops Envoy's router from sending
+/// a claimed request again. Such a route is safe if it retries only requests that were not sent.
+/// The checks share one Envoy. See istio/istio#13851 and envoyproxy/envoy#68.
 #[tokio::test(flavor = "multi_thread")]
 async fn route_retries_on_a_response_run_a_request_again_but_safe_retries_do_not() {
     let retries = |on: &str| {
-        json!({"route": {"retry_policy": {"retry_on": on, "num_retries": 2,
+        json!({"metadata": guarded_metadata(), "route": {"retry_policy": {"retry_on": on, "num_retries": 2,
         "retry_back_off": {"base_interval": "0.01s"}}}})
     };
     let named = [
@@ -581,12 +581,13 @@ async fn assert_only_the_first_request_is_mirrored(
     );
 }
 
-/// A client's retry is still replayed, and reaches no service. The checks share one Envoy.
+/// A client's retry is still replayed, and reaches no service. The hedging route is marked as
+/// guarded, because the limit of one attempt would stop its second try. The checks share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
     #[rustfmt::skip]
     let named = [
-        ("hedged", json!({"route": { "retry_policy": {"retry_on": "5xx", "num_retries": 1, "per_try_timeout": "0.2s"}, "hedge_policy": {"hedge_on_per_try_timeout": true} }})),
+        ("hedged", json!({"metadata": guarded_metadata(), "route": { "retry_policy": {"retry_on": "5xx", "num_retries": 1, "per_try_timeout": "0.2s"}, "hedge_policy": {"hedge_on_per_try_timeout": true} }})),
         ("mirrored", json!({"route": {"request_mirror_policies": [{"cluster": "mirror"}]}})),
     ];
 

@@ -1,5 +1,6 @@
 //! Executions that fail, and Envoys that crash.
 
+pub mod bare_rule;
 pub mod crashes;
 pub mod guarantees;
 pub mod hops;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use testkit::envoy::config::guarded_metadata;
 use testkit::envoy::config::{cluster, lua};
 use testkit::*;
 
@@ -156,6 +157,14 @@ fn fault_routes() -> Vec<Value> {
         to(name, cluster, json!({"retry_policy": policy}))
     };
 
+    // The mark lets the router retry, although no retry guard reports on its attempts.
+    let mut wrongly_marked = retrying(
+        "refused_retried",
+        "refused",
+        json!({"retry_on": "connect-failure", "num_retries": 1}),
+    );
+    wrongly_marked["metadata"] = guarded_metadata();
+
     let mut routes = vec![
         to(
             "no_cluster",
@@ -170,11 +179,7 @@ fn fault_routes() -> Vec<Value> {
         to("drop_overload", "drop_overload", json!({})),
         to("refused", "refused", json!({})),
         to("connect_timeout", "unanswering", json!({})),
-        retrying(
-            "refused_retried",
-            "refused",
-            json!({"retry_on": "connect-failure", "num_retries": 1}),
-        ),
+        wrongly_marked,
         to("route_timeout", "raw", json!({"timeout": "0.25s"})),
         retrying(
             "try_timeout",

@@ -69,7 +69,10 @@ fn names_scraped(scrape: &str) -> BTreeSet<String> {
 /// Starts Redis, the service, and an Envoy that forwards requests unprotected while Redis is down.
 async fn world() -> (Redis, FakeService, Envoy) {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
-    let mut plugin = on_redis(plugin_with(json!({})), Pace::PATIENT);
+    let mut plugin = on_redis(
+        plugin_with(json!({"on_abandoned": "takeover"})),
+        Pace::PATIENT,
+    );
     plugin["on_store_error"] = json!("allow");
     plugin["metrics"] = json!({"per_rule": true});
     let builder = Envoy::builder()

@@ -20,10 +20,10 @@ use super::storage::Kind;
 const CROWD: usize = 700;
 const LARGE: usize = 200_000;
 
-/// A lost write shows as a second execution only after the lease, and the default lease is a
-/// minute.
+/// A lost write shows as a second execution only in a takeover after the lease, and the default
+/// lease is a minute.
 fn short_lease() -> Value {
-    json!({"defaults": {"lock_ttl": "4s"}})
+    json!({"defaults": {"lock_ttl": "4s", "on_abandoned": "takeover"}})
 }
 
 /// Makes `count` payments, and offers each a caller of its own.
@@ -263,7 +263,7 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     let testbed = OverloadTestbed::start(
         Kind::Cluster,
         Inline,
-        compact(json!({"defaults": {"lock_ttl": "2s"}})),
+        compact(json!({"defaults": {"lock_ttl": "2s", "on_abandoned": "takeover"}})),
     )
     .await;
     // Returns a new payment whose record belongs to this shard.

@@ -279,7 +279,7 @@ async fn assert_duplicate_runs_beside_the_original(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     // The lease is renewed after a third of it, so the test need not wait long.
-    let rule = json!({"lock_ttl": "4800ms"});
+    let rule = json!({"lock_ttl": "4800ms", "on_abandoned": "takeover"});
     let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
 
     pair.stop_replication().await;

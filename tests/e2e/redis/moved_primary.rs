@@ -168,7 +168,10 @@ mod wasm_only {
         let _sentinel = redis::Sentinel::watching(&old).await;
 
         let service = FakeService::start().await;
-        let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
+        let plugin = on_redis(
+            plugin_with(json!({"lock_ttl": "5s", "on_abandoned": "takeover"})),
+            Pace::STEADY,
+        );
         let builder = Envoy::builder()
             .workers(1)
             .plugin(plugin)
@@ -263,7 +266,10 @@ mod wasm_only {
             let last = Arc::new(AtomicU8::new(1));
             let (dns, service) = (dns(Arc::clone(&last)).await, FakeService::start().await);
 
-            let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
+            let plugin = on_redis(
+                plugin_with(json!({"lock_ttl": "5s", "on_abandoned": "takeover"})),
+                Pace::STEADY,
+            );
             let builder = Envoy::builder()
                 .workers(1)
                 .plugin(plugin)

@@ -43,7 +43,7 @@ async fn wait_for_members(envoy: &Envoy, nodes: usize) {
 /// The scope is constant, so a key alone decides its slot. The lease suits the timeouts of `pace`.
 fn rule(pace: Pace) -> serde_json::Value {
     let lock_ttl = if pace == Pace::PATIENT { "60s" } else { "5s" };
-    json!({"scope": [{"constant": "test"}], "lock_ttl": lock_ttl})
+    json!({"scope": [{"constant": "test"}], "lock_ttl": lock_ttl, "on_abandoned": "takeover"})
 }
 
 /// Tells the slot of an idempotency key, and finds keys for given slots.

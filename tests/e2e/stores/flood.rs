@@ -86,7 +86,7 @@ mod longest {
             ("the third flood", "c", 20_000),
         ];
         // The lease is short, so the held claims depend on their renewals during the floods.
-        let mut plugin = plugin_with(json!({"lock_ttl": "4s"}));
+        let mut plugin = plugin_with(json!({"lock_ttl": "4s", "on_abandoned": "takeover"}));
         plugin["store"]["shared_data"] =
             json!({"max_records": MAX_RECORDS, "when_full": "evict_completed"});
         let answering = frames::start(|stream| frames::ok(stream, BODY.as_bytes()));

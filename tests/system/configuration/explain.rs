@@ -19,7 +19,7 @@ const PLUGIN: &str = r#"{
         {"name": "waits", "match": {"path": {"exact": "/waits"}}, "in_flight": "wait", "on_abandoned": "retain",
          "scope": [{"jwt_claim": "sub", "metadata_key": "payload"}, {"peer_certificate": "uri_san"}]},
         {"name": "passes", "match": {"path": {"exact": "/passes"}}, "scope": "shared", "grpc": "pass"},
-        {"name": "rest", "scope": [{"header": "x-account-id"}], "max_request_body_bytes": 4, "missing_key": "pass"}
+        {"name": "rest", "scope": [{"header": "x-account-id"}], "max_request_body_bytes": 4, "missing_key": "pass", "on_abandoned": "takeover"}
     ]}"#;
 
 // The positions of three rules, in `PLUGIN` and in the report's list `rules`.

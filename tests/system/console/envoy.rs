@@ -25,7 +25,7 @@ fn plugin(format: &str) -> Value {
         "store": {"redis": {"cluster": "redis-link", "timeout": Pace::PATIENT.timeout, "format": format}},
         "defaults": {"lock_ttl": "1h", "max_response_body_bytes": 1000},
         "rules": [
-            rule_for("usual", json!({})),
+            rule_for("usual", json!({"on_abandoned": "takeover"})),
             rule_for("custom", json!({"on_abandoned": "retain", "statuses": statuses})),
             rule_for("calls", json!({"grpc": "protect"})),
         ],

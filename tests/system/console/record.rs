@@ -68,7 +68,7 @@ async fn assert_the_page_of_each_state(redis: &RedisServer, operator: &OnCall) -
     #[rustfmt::skip]
     let rows = [
         (&running, "The lease ends", "409 in-flight", &[][..]),
-        (&redis.abandoned(2), "ended without an outcome", "With retain, the default of detached", unknown),
+        (&redis.abandoned(2), "ended without an outcome", "With retain, the default, it", unknown),
         (&redis.failed(3), "responded with an error", "424 failed", unknown),
         (&redis.completed(4, b"paid"), "location: /payments/pay-1 paid", "status 201", forget),
         (&long, "The body is longer", "status 200", forget),

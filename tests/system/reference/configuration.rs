@@ -204,10 +204,6 @@ fn section(Documented { path, setting, .. }: &Documented<'_>) -> ReferenceEntry 
     text += &details;
 
     text += &item(&match setting.default {
-        // The loader's default holds only for some rules.
-        Some(default) if path == "on_abandoned" => {
-            format!("Default: `{default}` for an inline rule, `\"retain\"` for a detached one")
-        }
         Some(default) if path.ends_with("_bytes") => {
             format!("Default: `{}`", size(default.parse().unwrap()))
         }

@@ -92,29 +92,7 @@ fn a_failure_is_kept_as_long_as_a_response() {
             "{yaml}"
         );
         run(&["validate", "--strict", &scratch.put("both.yaml", &yaml)]).expect(0, "ok, rule");
-
-        // Without its `failed_ttl`, the file gets a warning.
-        let without: Vec<_> = yaml
-            .lines()
-            .filter(|line| !line.contains("failed_ttl:"))
-            .collect();
-        run(&[
-            "validate",
-            "--strict",
-            &scratch.put("one.yaml", &without.join("\n")),
-        ])
-        .expect(exit::FINDINGS, "its retry then runs again");
     }
-}
-
-#[test]
-fn raising_only_record_ttl_gets_a_warning() {
-    let scratch = Scratch::new();
-    let edited = run(&["init", "-"])
-        .out
-        .replace("record_ttl: 24h", "record_ttl: 30d");
-    run(&["validate", "--strict", &scratch.put("edited.yaml", &edited)])
-        .expect(exit::FINDINGS, "its retry then runs again");
 }
 
 #[test]

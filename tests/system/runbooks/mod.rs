@@ -295,7 +295,10 @@ fn pay(path: &str, key: &str) -> Request {
 #[tokio::test(flavor = "multi_thread")]
 async fn request_and_outage_alerts_fire_are_diagnosed_and_clear() {
     let (mut redis, service) = (Redis::start().await, FakeService::start().await);
-    let mut plugin = on_redis(plugin_with(json!({})), Pace::STEADY);
+    let mut plugin = on_redis(
+        plugin_with(json!({"on_abandoned": "takeover"})),
+        Pace::STEADY,
+    );
     plugin["on_store_error"] = json!("allow");
     plugin["store"]["redis"]["format"] = json!("compact");
     // This route names a rule, `orders`, that the configuration lacks.
@@ -661,7 +664,7 @@ async fn redis_alerts_fire_are_diagnosed_and_clear() {
         add_rule(
             &mut plugin,
             "/held",
-            &json!({"name": "slow-payments", "lock_ttl": "5s", "record_ttl": "12s"}),
+            &json!({"name": "slow-payments", "lock_ttl": "5s", "record_ttl": "12s", "on_abandoned": "takeover"}),
         );
         plugin["protect"] = json!({"keys": [{"id": key, "env": format!("KEY_{key}")}], "seal_with": key, "hash_key_env": "KEY_0"});
         plugin

@@ -42,7 +42,7 @@ fn retry_in_flight(rule: Option<&Rule>) -> String {
 
 fn retry_abandoned(found: &Found, rule: Option<&Rule>) -> String {
     let Some(rule) = rule else {
-        return "With on_abandoned: takeover it runs again. With retain, the default of detached rules, it gets 424 abandoned.".to_owned();
+        return "With on_abandoned: takeover it runs again. With retain, the default, it gets 424 abandoned.".to_owned();
     };
     if rule.on_abandoned == OnAbandoned::Retain {
         return refusal(Problem::Abandoned, 424, Some(rule));

@@ -18,17 +18,38 @@ fn has_only_safe_resets(route: &Value) -> bool {
 }
 
 #[test]
-fn a_route_whose_retries_the_guard_covers_stays_as_it_is() {
+fn a_route_whose_retries_the_guard_covers_keeps_them_and_is_marked() {
     let policy = json!({"retry_on": "5xx"});
 
     let inserted = protect(&shop(&policy, &http1()), json!({})).unwrap();
 
-    let expected =
-        json!({"match": {"prefix": "/"}, "route": {"cluster": "shop", "retry_policy": policy}});
+    let metadata = json!({"filter_metadata": {"idempotency_retry_guard": {"guarded": "true"}}});
+    let expected = json!({"match": {"prefix": "/"}, "route": {"cluster": "shop", "retry_policy": policy}, "metadata": metadata});
     assert_eq!(routes(&inserted, FOR_CLIENTS), [expected]);
 
     // The guard is an upstream filter.
     assert!(inserted.text.contains("upstream_http_filters"));
+}
+
+#[test]
+fn a_route_on_which_the_guard_does_not_run_is_not_marked() {
+    let policy = json!({"retry_on": "5xx"});
+    let mut unseen_cluster = shop(&policy, &http1());
+    unseen_cluster["static_resources"]["clusters"][0]["name"] = json!("another");
+    let options = json!({"http_filters": [{"name": "envoy.filters.http.upstream_codec"}]});
+    let own_filters = json!({"typed_extension_protocol_options": {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": options}});
+
+    for (source, rule) in [
+        (shop(&policy, &own_filters), json!({})),
+        (unseen_cluster, json!({})),
+        // The router of this file's listener for clients has no guard.
+        (shop(&policy, &http1()), detached()),
+    ] {
+        let inserted = protect(&source, rule).unwrap();
+
+        let routes = json!(routes(&inserted, FOR_CLIENTS)).to_string();
+        assert!(!routes.contains("guarded"), "{routes}");
+    }
 }
 
 #[test]

@@ -32,6 +32,7 @@ mod meshes;
 mod minimal_bootstrap;
 mod mistakes;
 mod moves;
+mod one_attempt;
 mod overlap;
 mod reader;
 mod route_patches;

@@ -1,7 +1,7 @@
 //! A mistake on a route is an error if a rule covers the route, a warning if one may, and otherwise
 //! no finding.
 //!
-//! The usual mistake is a retry after a 5xx. A rule covers POST and PATCH, and every spelling of
+//! The usual mistake is a retry after a 5xx, which the rules trust. A rule covers POST and PATCH, and every spelling of
 //! its path, such as `/REST/` or `//rest`. Findings of `scope-forgeable` are ignored.
 
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ const YES: &[&str] = &["error/route-retries 5xx"];
 fn file(rules: &[Value], hosts: &[Value]) -> String {
     let mut file = parse_yaml(&read("envoy/embedded.yaml"));
     let manager = file.pointer_mut(MANAGER).unwrap();
-    let plugin = json!({"store": {"shared_data": {}}, "defaults": {"scope": [{"header": "a"}]}, "rules": rules});
+    let plugin = json!({"store": {"shared_data": {}}, "defaults": {"scope": [{"header": "a"}], "trust_route_retries": true}, "rules": rules});
     manager["http_filters"][0]["typed_config"]["config"]["configuration"]["value"] =
         plugin.to_string().into();
     manager["route_config"]["virtual_hosts"] = hosts.into();

@@ -42,6 +42,17 @@ impl GuardNeed {
         manager: ConnectionManager<'_>,
         config: &Config,
     ) -> Option<Self> {
+        let table = manager.static_routes().map(|table| table.node());
+        Self::for_table(manifest, manager, table, config)
+    }
+
+    /// Like [`Self::for_manager`], with this table. It is `None` if the routes are unknown.
+    pub(super) fn for_table(
+        manifest: &Manifest,
+        manager: ConnectionManager<'_>,
+        table: Option<&Node>,
+        config: &Config,
+    ) -> Option<Self> {
         if let Some(prefix) = &manifest.header_prefix {
             return Some(Self::seen(
                 "the bootstrap has a header_prefix",
@@ -52,8 +63,8 @@ impl GuardNeed {
             return Some(Self::seen("a rule has trust_route_retries", manager.span()));
         }
 
-        let of_routes = match manager.static_routes() {
-            Some(table) => Self::for_headers(table.node()),
+        let of_routes = match table {
+            Some(table) => Self::for_headers(table),
             None => {
                 let reason = "routes come from elsewhere, and may have any setting";
                 Some(Self::seen(reason, manager.route_source_span()))

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::connection_manager::ConnectionManager;
 use super::filter_position::FilterPosition;
+use super::guard_need::GuardNeed;
 use super::http_filter::HttpFilter;
 use super::route::Levels;
 
@@ -19,6 +20,9 @@ pub enum RetryControl<'m> {
     Guard(Guard<'m>),
     /// This filter forbids every retry.
     SingleAttempt(HttpFilter<'m>),
+    /// The idempotency filter itself forbids every retry, except on a route that is marked as
+    /// guarded.
+    ByModule,
     /// The routes must retry only what has not run, since this filter reports that they do.
     SafeRetries(HttpFilter<'m>),
     None,
@@ -37,6 +41,7 @@ impl<'m> RetryControl<'m> {
             [.., last, _router] if last.guard_part() == Some(GuardFilter::SingleAttempt) => {
                 Self::SingleAttempt(last)
             }
+            _ if is_limited_by_module(position) => Self::ByModule,
             _ => Self::None,
         }
     }
@@ -52,8 +57,29 @@ impl<'m> RetryControl<'m> {
 
     /// Whether it stops retries that a route asks for.
     pub const fn stops_retries(&self) -> bool {
-        matches!(self, Self::Guard(_) | Self::SingleAttempt(_))
+        matches!(
+            self,
+            Self::Guard(_) | Self::SingleAttempt(_) | Self::ByModule
+        )
     }
+}
+
+/// Whether the files show that each claimed request reaches this manager's router with the module's
+/// limit of one attempt. An execution listener may have the same routes, but not that limit.
+fn is_limited_by_module(position: FilterPosition<'_>) -> bool {
+    let FilterPosition {
+        manifest,
+        manager,
+        config,
+        ..
+    } = position;
+    let Some(table) = manager.routes(manifest) else {
+        return false;
+    };
+
+    config.rules_through_listener().next().is_none()
+        && GuardNeed::for_table(manifest, manager, Some(&table.node), config).is_none()
+        && GuardNeed::for_filters(&position.behind()).is_none()
 }
 
 /// The guard's filters in a connection manager.
@@ -102,8 +128,8 @@ pub fn is_guarded(upstream_filters: &[HttpFilter<'_>]) -> bool {
     find_parts(upstream_filters, &RetryGuard::IN_ROUTER).is_some()
 }
 
-/// Whether the metadata of a node, or the `filter_metadata` of a route, has the mark by which the
-/// filter forbids the retries of a request that runs inline.
+/// Whether the metadata of a node, or the `filter_metadata` of a route, has the mark without which
+/// a module of 0.11.0 or earlier allows the retries of a request that runs inline.
 pub(crate) fn has_single_attempt_mark(metadata: &Node) -> bool {
     let mark = metadata.at(&[NAMESPACE, SINGLE_ATTEMPT]);
     mark.and_then(Node::text) == Some("true")

@@ -16,6 +16,8 @@ use super::route_retries::{GuardGap, RetryHeader, RetryHeaderKind, RetrySettings
 pub enum Mechanism {
     Guard,
     SingleAttempt,
+    /// The limit of one attempt that the idempotency filter itself sets.
+    Module,
     /// The route's own settings must be safe.
     None,
     /// The route or its chain keeps the manager's mechanism from working.
@@ -67,6 +69,10 @@ impl RetryControl<'_> {
         let is_marked = Route::from(route).is_marked_for_safe_resets();
 
         match self {
+            Self::ByModule | Self::None if Route::from(route).is_marked_as_guarded() => {
+                Mechanism::Defeated(GuardGap::Missing)
+            }
+            Self::ByModule => Mechanism::Module,
             Self::SafeRetries(_) | Self::None => Mechanism::None,
             Self::Guard(guard) if !guard.applies_on(levels) => {
                 Mechanism::Defeated(GuardGap::ChangedByRoute)
@@ -90,7 +96,7 @@ impl<'m> RouteRetries<'m> {
             Mechanism::Guard => self.guard_gap(config),
             Mechanism::SingleAttempt => self.copying_gap(),
             Mechanism::Defeated(gap) => Some(gap),
-            Mechanism::None => None,
+            Mechanism::Module | Mechanism::None => None,
         };
         let is_stopped = mechanism != Mechanism::None && gap.is_none();
 
@@ -98,6 +104,10 @@ impl<'m> RouteRetries<'m> {
         let mut risks = Risk::from_copies(self.settings);
         if !is_stopped {
             risks.extend(self.risks_of_retries(config));
+        } else if mechanism == Mechanism::Module {
+            // The time limit of a try still ends the only one.
+            let policies = self.policy().into_iter().chain(self.cluster_policies());
+            risks.extend(policies.flat_map(Risk::from_try_limits));
         }
 
         RetryVerdict {

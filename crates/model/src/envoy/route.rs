@@ -332,6 +332,18 @@ impl<'m> Route<'m> {
         settings.is_some_and(|settings| settings.flag(RetryGuard::ONLY_SAFE_RESETS))
     }
 
+    /// Whether its metadata tells the filter to leave its retries to the retry guard.
+    pub fn is_marked_as_guarded(self) -> bool {
+        let path = [
+            "metadata",
+            "filter_metadata",
+            retry_guard::NAMESPACE,
+            retry_guard::GUARDED,
+        ];
+
+        self.0.at(&path).and_then(Node::text) == Some("true")
+    }
+
     /// Whether its metadata switches the filter off.
     pub fn is_off(self) -> bool {
         self.metadata().is_some_and(RouteMetadata::is_off)

@@ -70,6 +70,8 @@ pub enum GuardGap {
     ChangedByRoute,
     WronglyMarked,
     OlderModule,
+    /// The route is marked as guarded, and the router has no guard.
+    Missing,
 }
 
 /// What a route's retries do after an HTTP/2 stream was refused. The guard can't tell such a stream
@@ -288,7 +290,7 @@ impl<'m> RouteRetries<'m> {
         conditions
     }
 
-    fn cluster_policies(&self) -> impl Iterator<Item = RetryPolicy<'m>> {
+    pub(super) fn cluster_policies(&self) -> impl Iterator<Item = RetryPolicy<'m>> {
         self.clusters
             .iter()
             .flatten()
@@ -355,6 +357,7 @@ impl GuardGap {
         match self {
             Self::TrustedRetries => "a rule has trust_route_retries",
             Self::OlderModule => "the module is of 0.5.0 or earlier",
+            Self::Missing => "the router lacks it, although the route's metadata says guarded",
             Self::Hedging => "the route hedges",
             Self::PerTryTimeout => "each try has a time limit",
             Self::Mirrors => "the route has mirrors",

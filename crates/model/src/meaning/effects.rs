@@ -310,6 +310,11 @@ impl<'m> Effects<'m> {
         self.on_target() != Change::No && !chooses_again
     }
 
+    /// Whether the request stays on its route, whatever the filter changes.
+    pub fn keeps_route(&self) -> bool {
+        !self.filter.may_reroute() || self.filter.is_lua_that_keeps_route()
+    }
+
     /// The filter's name, for a message.
     pub fn name(&self) -> &'m str {
         self.filter.name().unwrap_or(self.filter.kind())

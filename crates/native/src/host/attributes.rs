@@ -42,6 +42,12 @@ impl Envoy {
             ["xds", "route_metadata", "filter_metadata", _] => {
                 has_route_metadata(filter).then(Vec::new)
             }
+            path if path == retry_guard::GUARDED_MARK => metadata_string(
+                filter,
+                abi::ROUTE_METADATA,
+                retry_guard::NAMESPACE,
+                retry_guard::GUARDED,
+            ),
             ["xds", "route_metadata", "filter_metadata", _, key] => match *key {
                 "off" | "false" => route_metadata_bool(filter, key),
                 _ => metadata_string(filter, abi::ROUTE_METADATA, ROUTE_NAMESPACE, key),

@@ -289,6 +289,11 @@ pub fn http_filter(kind: &str, mut settings: Value) -> Value {
     json!({"name": kind, "typed_config": settings})
 }
 
+/// The metadata by which a route tells the filter that the retry guard stops its retries.
+pub fn guarded_metadata() -> Value {
+    json!({"filter_metadata": {"idempotency_retry_guard": {"guarded": "true"}}})
+}
+
 /// An HTTP filter in Lua.
 pub fn lua(script: &str) -> Value {
     json!({

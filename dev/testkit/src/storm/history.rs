@@ -30,7 +30,7 @@ pub fn millis(duration: Duration) -> Millis {
 /// The rule that covers a key; its name is the first segment of the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// The default, `on_abandoned: takeover`.
+    /// `on_abandoned: takeover`.
     Takeover,
     /// Like `Takeover`, but duplicates wait.
     Wait,

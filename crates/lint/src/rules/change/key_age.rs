@@ -14,8 +14,8 @@ pub fn compare(old: &Rule, new: &Rule) -> Option<Change> {
         return Some(admits_old_keys(old, "key.format", "without uuid7", advice));
     }
 
-    if new.shortest_ttl() > old.shortest_ttl() && new.key_not_before <= old.key_not_before {
-        let setting = if old.record_ttl <= old.failed_ttl {
+    if new.key_memory > old.key_memory && new.key_not_before <= old.key_not_before {
+        let setting = if old.key_memory == old.record_ttl {
             "record_ttl"
         } else {
             "failed_ttl"
@@ -32,7 +32,7 @@ pub fn compare(old: &Rule, new: &Rule) -> Option<Change> {
         let advice = format!(
             "keep key.not_before in rule {} until that time is {} in the past",
             new.name,
-            shown(new.shortest_ttl())
+            shown(new.key_memory)
         );
         let cause = "without its key.not_before";
         return Some(admits_old_keys(old, "key.not_before", cause, advice));

@@ -16,5 +16,6 @@ pub mod reroute;
 mod retries;
 mod rewrites;
 pub mod routes;
+mod second_choice;
 pub mod skipped_routes;
 pub mod unreadable;

@@ -6,6 +6,7 @@ use idempotency_manifest::{Filter, Manifest, NodeAtPath};
 use idempotency_model::envoy::{FilterPosition, HttpFilter, RouteTable, contains_grpc_lua};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
+use super::second_choice;
 use crate::codes::Code;
 use crate::report::Report;
 
@@ -101,6 +102,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let table = manager.routes(manifest);
     if let Some(table) = &table {
         check_unprotected_routes(&rerouting, table, config, report);
+        if !filter.is_native {
+            second_choice::check(position, table, report);
+        }
     }
 
     let tables = table

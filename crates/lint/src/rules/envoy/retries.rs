@@ -1,5 +1,5 @@
 //! Checks retries, hedging and mirrors, which copy a request behind the filter, unless the retry
-//! guard stops them.
+//! guard or a limit of one attempt stops them.
 //!
 //! A gap is a reason why the guard fails to stop them on a route.
 
@@ -107,7 +107,7 @@ impl<'a> RetryCheck<'a> {
         let of_filters = match self.control {
             RetryControl::SingleAttempt(filter) => need_of_switched_filter(filter, manager),
             RetryControl::SafeRetries(_) => GuardNeed::for_execution(manager),
-            RetryControl::Guard(_) | RetryControl::None => return,
+            RetryControl::Guard(_) | RetryControl::ByModule | RetryControl::None => return,
         };
         let of_manager = GuardNeed::for_manager(self.manifest, manager, self.config);
 
@@ -274,7 +274,9 @@ impl<'a> RetryCheck<'a> {
                 let advice = match self.control {
                     _ if self.router == Router::OfLaterProxy => ONLY_SAFE_IN_LATER_PROXY,
                     RetryControl::SingleAttempt(_) | RetryControl::SafeRetries(_) => GENERATE,
-                    RetryControl::Guard(_) | RetryControl::None => ONLY_SAFE,
+                    RetryControl::Guard(_) | RetryControl::ByModule | RetryControl::None => {
+                        ONLY_SAFE
+                    }
                 };
                 unguarded.report_resending(&setting, policy.retry_on().span, advice, report);
             }
@@ -327,9 +329,9 @@ impl<'a> RetryCheck<'a> {
                     .plugin
                     .setting_span(index, "trust_route_retries"),
             ),
-            "the retries of a route are safe, but a rule doesn't have trust_route_retries. If a \
-             request fails after more than one attempt, its key is therefore blocked, although \
-             nothing ran",
+            "the retries of a route are safe, but a rule doesn't have trust_route_retries. So an \
+             inline request gets only one attempt. If any request fails after several attempts, its \
+             key is blocked, although nothing ran",
             advice,
         );
     }

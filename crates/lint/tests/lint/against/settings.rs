@@ -270,7 +270,8 @@ fn record_cases() -> Vec<Case> {
         [both, protect(&["b"], "b", "H"), "warning changed-protect"],
         [sealed, protect(&["a"], "a", "OTHER"), "warning changed-protect"],
         [{}, { "on_store_error": "allow" }, policy],
-        [{ "defaults": { "on_abandoned": "retain" } }, {}, policy],
+        [{}, { "defaults": { "on_abandoned": "takeover" } }, policy],
+        [{ "defaults": { "on_abandoned": "retain" } }, {}, ""],
         [{ "defaults": { "fingerprint": { "previous": [{ "body": false }] } } }, {}, "warning changed-fingerprint"],
         [{}, { "route_metadata": false }, "warning changed-route"],
         [{}, {

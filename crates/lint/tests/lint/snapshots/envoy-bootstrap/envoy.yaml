@@ -24,7 +24,7 @@ static_resources:
                   "@type": type.googleapis.com/google.protobuf.Struct
                   value:
                     store: { redis: { cluster: redis-link } }
-                    rules: [{ name: payments, scope: [{ header: x-account-id }] }]
+                    rules: [{ name: payments, scope: [{ header: x-account-id }], trust_route_retries: true }]
           - name: envoy.filters.http.router
   clusters:
   - { name: payments, connect_timeout: 1s }
