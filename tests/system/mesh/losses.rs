@@ -21,14 +21,22 @@ struct Outcome {
     executions: usize,
 }
 
-/// A release with `detached`, in front of a service that fails, on a route that retries that.
-async fn retrying(role: Role, mut values: Value) -> Release {
+/// Like [`retrying`], with `detached`.
+async fn retrying_detached(role: Role, mut values: Value) -> Release {
     values["detached"] = json!(true);
-    let mut context = "SIDECAR_INBOUND";
     if role == Role::Gateway {
         values["routeTable"] = json!("http.8080");
-        context = "GATEWAY";
     }
+    retrying(role, values).await
+}
+
+/// A release in front of a service that fails, on a route that retries that.
+async fn retrying(role: Role, values: Value) -> Release {
+    let context = if role == Role::Gateway {
+        "GATEWAY"
+    } else {
+        "SIDECAR_INBOUND"
+    };
     let mut release = Release::install(role, values).await;
 
     let route = json!({"route": {"retry_policy": {"retry_on": "5xx", "num_retries": 2}}});
@@ -53,7 +61,7 @@ fn inline_payment(key: &str) -> Request {
 }
 
 async fn no_loss_repeats_a_payment(role: Role) {
-    let release = retrying(role, json!({})).await;
+    let release = retrying_detached(role, json!({})).await;
     // The EnvoyFilter `idempotency` gives a waypoint the store's cluster, so without it the store
     // is unavailable. The other proxies still run the payment once, and pass on the service's 500.
     let without_patches = if role == Role::Waypoint {
@@ -143,10 +151,30 @@ async fn on_a_waypoint() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rule_that_trusts_the_retries_of_a_sidecar_keeps_them() {
     let values = json!({"filter": {"defaults": {"trust_route_retries": true}}});
-    let release = retrying(Role::Sidecar, values).await;
+    let release = retrying_detached(Role::Sidecar, values).await;
     let pod = release.pod().await;
 
     let key = unique_key();
     ask(&pod, Protocol::Http1, &inline_payment(&key)).await;
     assert_eq!(release.site.service.executions_of(&key), ALL_ATTEMPTS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_default_values_a_route_that_retries_runs_a_payment_once() {
+    for role in [Role::Gateway, Role::Sidecar, Role::Waypoint] {
+        let release = retrying(role, json!({})).await;
+        let pod = release.pod().await;
+        let service = &release.site.service;
+
+        let key = unique_key();
+        let uncovered = Request::get("/payments").authority(HOST).key(&key);
+        ask(&pod, Protocol::Http1, &uncovered).await;
+        assert_eq!(service.executions_of(&key), ALL_ATTEMPTS, "{role:?}");
+
+        let key = unique_key();
+        let first = ask(&pod, Protocol::Http1, &payment(&key)).await;
+        let (retry, _) = ask_until_decided(&pod, Protocol::Http1, &payment(&key)).await;
+        assert_eq!((first.status, retry.status), (500, 424), "{role:?}");
+        assert_eq!(service.executions_of(&key), 1, "{role:?}");
+    }
 }

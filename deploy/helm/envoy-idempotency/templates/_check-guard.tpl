@@ -1,11 +1,13 @@
 {{/* Finds where _guard.tpl doesn't keep a route's retries from running a request twice. */}}
 
-{{/* Why no route of the release has the guard. Empty if they have it. */}}
+{{/* Why neither the guard nor the module's limit of one attempt covers the release's routes. Empty if one does. */}}
 {{- define "idempotency.guardGap" -}}
 {{- $values := .Values }}
 {{- $ownProxy := and (eq $values.target "envoy-gateway") (not $values.envoyGateway.createEnvoyProxy) }}
-{{- if not $values.detached -}}
-  only `detached` has a retry guard
+{{- if not $values.detached }}
+  {{- if or $values.module.url $values.module.digest (ne ($values.module.tag | default .Chart.AppVersion) .Chart.AppVersion) -}}
+    without `detached`, a module of 0.11.0 or earlier lets the router retry, and the chart can't tell which one `module` names
+  {{- end }}
 {{- else if eq $values.target "istio-waypoint" }}
   {{- /* Its guard is a filter of its own, which works with any module. */}}
 {{- else if include "idempotency.olderModule" . -}}

@@ -14,8 +14,8 @@ where every rule vouches for the routes' retries, it counts no bytes, and stops 
 {{- end }}
 
 {{/*
-The metadata of a route or a node by which the filter forbids all retries of a request that runs inline. The clients' router
-belongs to the control plane, and has no guard.
+The metadata of a route or a node without which a module of 0.11.0 or earlier allows the retries of an inline request. The clients'
+router belongs to the control plane, and has no guard.
 */}}
 {{- define "idempotency.singleAttempt" -}}
 idempotency_retry_guard: { single_attempt: "true" }

@@ -186,7 +186,7 @@ fn missing_or_unprotectable_routes_are_refused(server: &ApiServer) {
     );
     assert_advice(
         server,
-        r#"{"routes": ["retrying"]}"#,
+        r#"{"routes": ["retrying"], "module": {"tag": "0.10.0"}}"#,
         "remove `retry` from the HTTPRoute retrying",
     );
 

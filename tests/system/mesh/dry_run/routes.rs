@@ -133,6 +133,7 @@ fn change(name: &str, target: &str) -> Value {
         "own-clients" => json!({"envoyGateway": {"createClientTrafficPolicy": false}}),
         "scheme" => json!({"envoyGateway": {"scheme": "MatchBackend"}}),
         "backstop" => json!({"envoyGateway": {"backstop": ["default/eg/http"]}}),
+        "digest" => json!({"module": {"digest": format!("sha256:{}", "0".repeat(64))}}),
         "older-tag" => json!({"module": {"tag": "0.4.0"}}),
         "file" => json!({"module": {"url": "file:///module/idempotency.wasm"}}),
         other => panic!("unknown change {other}"),
@@ -168,7 +169,7 @@ fn the_install_reads_a_delegate_as_istio_does() {
 fn on_istio_the_notes_advise_on_tables_and_retries() {
     let server = server_with_release();
     both_names_of_an_https_table_are_advised(&server);
-    without_detached_the_notes_say_that_retries_run_twice(&server);
+    the_notes_say_that_retries_run_twice_with_an_earlier_module(&server);
     a_missing_definition_is_no_error(&server);
 }
 
@@ -213,8 +214,13 @@ fn both_names_of_an_https_table_are_advised(server: &ApiServer) {
     );
 }
 
-fn without_detached_the_notes_say_that_retries_run_twice(server: &ApiServer) {
-    let inline = json!({"detached": false});
+fn the_notes_say_that_retries_run_twice_with_an_earlier_module(server: &ApiServer) {
+    let mut inline = json!({"detached": false});
+    let notes = server
+        .install("istio-gateway", &inline.to_string())
+        .unwrap();
+    assert!(!notes.contains("TWICE"), "{notes}");
+    inline["module"] = json!({"tag": "0.10.0"});
 
     // The remedy differs between the Gateway API and Istio's own routes.
     for (values, advice, wrong_advice) in [
@@ -223,7 +229,7 @@ fn without_detached_the_notes_say_that_retries_run_twice(server: &ApiServer) {
     ] {
         let notes = server.install("istio-gateway", &values).unwrap();
         assert!(
-            notes.contains("Without `detached`, A ROUTE'S RETRIES RUN A PAYMENT TWICE"),
+            notes.contains("0.11.0 or earlier, A ROUTE'S RETRIES RUN A PAYMENT TWICE"),
             "{notes}"
         );
         assert!(

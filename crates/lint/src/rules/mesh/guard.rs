@@ -1,8 +1,9 @@
 //! Finds out whether a gateway's own retries can't send a claimed request twice.
 //!
-//! That takes two things, both of which the Helm chart sets up. Each execution listener has the
-//! retry guard. And the mark `single_attempt` lets the filter forbid the retries of a request that
-//! runs inline, since the control plane's router has no guard.
+//! With detached rules, that takes two things, both of which the Helm chart sets up. Each execution
+//! listener has the retry guard. And the mark `single_attempt` lets an earlier module forbid the
+//! retries of a request that runs inline, since the control plane's router has no guard. Without
+//! such rules, it takes only the module of this release.
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency_model::envoy::{Guard, GuardGap};
@@ -40,12 +41,11 @@ impl<'a> GatewayGuard<'a> {
         target_proxies: &TargetProxies<'_, 'm>,
         config: &'a Config,
     ) -> Option<Self> {
-        // The filter looks for the mark only if it has `execute_if`.
-        if config.execute_if.is_empty() {
-            return None;
-        }
-
         let cluster_gaps = match target_proxies {
+            // An earlier module looks for the mark only if it has `execute_if`.
+            _ if config.execute_if.is_empty() => {
+                gaps_of_inline_rules(index, target_proxies, config)?
+            }
             TargetProxies::Istio(proxies) if guards_waypoint(index, proxies, config) => Vec::new(),
             _ if !guards_all_listeners(index, config) => return None,
             _ if older_module::is_loaded(target_proxies) => vec![ClusterGap {
@@ -56,8 +56,7 @@ impl<'a> GatewayGuard<'a> {
                 gaps_on_istio(index, proxies)
             }
             TargetProxies::EnvoyGateway(attachment) if marks_node(index, attachment) => {
-                let gap = gap_on_envoy_gateway(index, attachment, config);
-                Vec::from_iter(gap.map(|gap| ClusterGap { backend: None, gap }))
+                gaps_on_envoy_gateway(index, attachment, config)
             }
             TargetProxies::Istio(_) | TargetProxies::EnvoyGateway(_) | TargetProxies::Unknown => {
                 return None;
@@ -82,6 +81,30 @@ impl<'a> GatewayGuard<'a> {
         })?;
 
         Some(found.gap)
+    }
+}
+
+/// Finds the gaps of proxies on which every request runs inline. Returns `None` unless the files
+/// show that the module limits the router that makes the routes' retries.
+fn gaps_of_inline_rules<'m>(
+    index: &Index<'m>,
+    target_proxies: &TargetProxies<'_, 'm>,
+    config: &Config,
+) -> Option<Vec<ClusterGap<'m>>> {
+    if config.rules_through_listener().next().is_some() || !older_module::is_current(target_proxies)
+    {
+        return None;
+    }
+
+    match target_proxies {
+        // The routes of a sidecar's service are those of its clients' proxies.
+        TargetProxies::Istio(proxies) => {
+            (proxies.is_waypoint_of_the_chart() || !proxies.accepts_any_host()).then(Vec::new)
+        }
+        TargetProxies::EnvoyGateway(attachment) => {
+            Some(gaps_on_envoy_gateway(index, attachment, config))
+        }
+        TargetProxies::Unknown => None,
     }
 }
 
@@ -147,19 +170,21 @@ fn gaps_on_istio<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>) -> Vec<Cluste
 }
 
 /// Finds a reason why the guard may not cover one of Envoy Gateway's clusters.
-fn gap_on_envoy_gateway<'m>(
+fn gaps_on_envoy_gateway<'m>(
     index: &Index<'m>,
     attachment: &Attachment<'m>,
     config: &Config,
-) -> Option<GuardGap> {
-    if adds_cluster_filters(index, attachment, &RuleSet::new(config)) {
-        return Some(GuardGap::ClusterFilters);
-    }
+) -> Vec<ClusterGap<'m>> {
+    let gap = if adds_cluster_filters(index, attachment, &RuleSet::new(config)) {
+        Some(GuardGap::ClusterFilters)
+    } else {
+        index
+            .all::<EnvoyPatchPolicy>()
+            .flat_map(EnvoyPatchPolicy::patches)
+            .find_map(JsonPatch::guard_gap)
+    };
 
-    index
-        .all::<EnvoyPatchPolicy>()
-        .flat_map(EnvoyPatchPolicy::patches)
-        .find_map(JsonPatch::guard_gap)
+    Vec::from_iter(gap.map(|gap| ClusterGap { backend: None, gap }))
 }
 
 /// Whether Envoy Gateway adds filters to the cluster of any covered route. It does so for admission

@@ -1,5 +1,5 @@
-//! Tells whether a release of the Helm chart loads a module of 0.5.0 or earlier, which ignores the
-//! mark `single_attempt`. A digest shows no version.
+//! Tells which module a release of the Helm chart loads. That of 0.5.0 or earlier ignores the mark
+//! `single_attempt`, and that of 0.11.0 or earlier needs it. A digest shows no version.
 
 use idempotency_manifest::Node;
 use idempotency_model::envoy::find_all;
@@ -26,6 +26,19 @@ pub fn is_loaded(target_proxies: &TargetProxies<'_, '_>) -> bool {
             .any(|image| image.contains("envoy-idempotency") && names_older_version(image));
     }
     names_older_version(url)
+}
+
+/// Whether the chart loads the image of this release, whose module limits the router by itself.
+pub fn is_current(target_proxies: &TargetProxies<'_, '_>) -> bool {
+    let loader = match target_proxies {
+        TargetProxies::Istio(proxies) => *proxies.resource,
+        TargetProxies::EnvoyGateway(attachment) => **attachment.policy,
+        TargetProxies::Unknown => return false,
+    };
+
+    loader.is_of_the_chart()
+        && module_url(loader.node())
+            .is_some_and(|url| url.ends_with(concat!(":", env!("CARGO_PKG_VERSION"))))
 }
 
 /// On Envoy Gateway, the user's own extensions come before the chart's.
