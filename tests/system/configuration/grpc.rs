@@ -291,7 +291,8 @@ fn add_routes_without_the_one_for_calls(cases: &mut Cases, inline: &Value) {
     );
 }
 
-/// A retry on any gRPC status could run a call again.
+/// A retry on any gRPC status could run a call again, on a route that removes the filter's limit of
+/// one attempt.
 fn add_retries_on_a_grpc_status(cases: &mut Cases, inline: &Value) {
     let routes = format!("{MANAGER}/route_config/virtual_hosts/0/routes");
     for status in [
@@ -302,7 +303,8 @@ fn add_retries_on_a_grpc_status(cases: &mut Cases, inline: &Value) {
         "unavailable",
     ] {
         let retrying = changed(inline, &routes, |routes| {
-            routes[ROUTE_FOR_CALLS]["route"]["retry_policy"] = json!({"retry_on": status})
+            routes[ROUTE_FOR_CALLS]["route"]["retry_policy"] = json!({"retry_on": status});
+            routes[ROUTE_FOR_CALLS]["request_headers_to_remove"] = json!(["x-envoy-max-retries"]);
         });
         cases.add(retrying, &["error/route-retries"]);
     }

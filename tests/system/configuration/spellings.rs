@@ -21,7 +21,7 @@ const LISTENER: &str = r#"{
       "@type": type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm,
       config: { name: idempotency, POLICY, STOP, configuration: {
         "@type": type.googleapis.com/google.protobuf.Struct,
-        value: { store: { shared_data: {} }, rules: [{ name: a, scope: shared, match: { path: { prefix: /a } }, RULE }] }
+        value: { store: { shared_data: {} }, rules: [{ name: a, scope: shared, trust_route_retries: true, match: { path: { prefix: /a } }, RULE }] }
       } }
     } }]
   } }] }]

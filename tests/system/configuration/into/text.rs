@@ -426,9 +426,10 @@ const INLINE_BY_USER: &str =
 #[test]
 fn an_inline_rule_is_warned_of_unknown_outcomes_and_of_a_scope_that_no_filter_sets() {
     let limited = with_filter("limit", "local_ratelimit.v3.LocalRateLimit");
-    let ended = insert(INLINE_BY_USER, &limited, &[])
-        .expect(0, "set on_abandoned: retain")
-        .expect(0, "its retry gets 424");
+    let ended = insert(INLINE_BY_USER, &limited, &[]).expect(0, "its retry gets 424");
+    assert!(!ended.err.contains("on_abandoned"), "{}", ended.err);
+    let taking_over = INLINE_BY_USER.replace("name: all", "name: all, on_abandoned: takeover");
+    insert(&taking_over, &limited, &[]).expect(0, "set on_abandoned: retain");
 
     // `jwt_authn` sets `x-user`, but nothing sets `x-own`.
     insert(&INLINE_BY_USER.replace("x-user", "x-own"), SHOP, &[]).expect(0, "no filter sets x-own");
