@@ -615,10 +615,10 @@ codes! {
             a cluster, a `VirtualService`, an `HTTPRoute` or a `BackendTrafficPolicy`. They \
             include retries after a gRPC status such as `unavailable`, and retries that a route \
             requests with a header such as `x-envoy-retry-on`. Retries are not reported if [the \
-            retry guard](reference/execution.md#the-retry-guard), an upstream filter, stops them. \
-            On a mesh's gateway, the guard counts only if the files include the chart with \
-            `detached`. A per-try timeout is always reported, and so is an `EnvoyFilter` that \
-            gives the service's sidecar unsafe retries.",
+            retry guard](reference/execution.md#the-retry-guard), an upstream filter, or the filter's \
+            limit of [one attempt](reference/execution.md#one-attempt) stops them. In a mesh, these \
+            count only if the files include the chart, with `detached` or with its own module. A \
+            per-try timeout is always reported, and so is an `EnvoyFilter` that gives the service's sidecar unsafe retries.",
         remedy: "Let `idempotency protect` or `envoy-snippet --into` add the retry guard. \
             Alternatively, change the routes that your rules cover. Let them retry only on \
             `connect-failure`, `refused-stream` and `reset-before-request`, and remove \
@@ -635,7 +635,9 @@ codes! {
     }
     RouteStale = "route-stale" {
         meaning: "[Another filter can change the route](reference/limits.md#other-filters-and-routes) after the route \
-            has chosen a rule, or turned the filter off.",
+            has chosen a rule, or turned the filter off. Or a route depends on a header that an earlier \
+            filter changes, and Envoy [chooses the route again](reference/execution.md#one-attempt) for an \
+            inline request.",
         remedy: "For the Wasm module, put an `envoy.filters.http.header_mutation` without mutations right \
             before the idempotency filter. Select a route without protection by its path, or make sure \
             that no filter changes the header or parameter that selects it.",
@@ -747,9 +749,9 @@ codes! {
         remedy: "Raise `stream_idle_timeout` above every such timeout.",
     }
     TrustRouteRetries = "trust-route-retries" {
-        meaning: "A route's retries are safe, but a rule doesn't have `trust_route_retries`. If a \
-            request fails after more than one attempt, its key is therefore blocked, although \
-            nothing ran.",
+        meaning: "A route's retries are safe, but a rule doesn't have `trust_route_retries`. So an \
+            inline request gets only one attempt. If any request fails after several attempts, its \
+            key is blocked, although nothing ran.",
         remedy: "Set `trust_route_retries: true`, and keep `retry_on` as it is.",
     }
     UnknownKind = "unknown-kind" {
