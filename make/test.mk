@@ -225,7 +225,7 @@ test-repeats: repeat-tools e2e-reader repeat-on-native
 repeat-on-native: setup setup-redis build-test-hooks build-tests
 	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(SKIP_WASM_ONLY) \
 	    requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: compact_records:: lifecycle:: detached:: detached_equivalence:: grpc:: recipes::apis:: \
-	    recipes::mcp:: any_size:: changed_routes:: event_streams:: exchanges::neighbours:: also_native::
+	    recipes::mcp:: any_size:: changed_routes:: event_streams:: exchanges::neighbours:: timeout_handlers:: also_native::
 	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test main -- shadow::envoys::also_native:: shadow::predictions::also_native::
 	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- \
 	    both_builds:: records::envoy::

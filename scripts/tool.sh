@@ -18,6 +18,7 @@ cargo-audit    conda   cargo-audit cargo-audit==0.22.1
 cargo-deny     conda   cargo-deny cargo-deny==0.19.0
 cargo-nextest  conda   cargo-nextest cargo-nextest==0.9.132
 certifi        pypi    certifi==2026.10.19.post1
+connect-timeout npm    connect-timeout@1.9.1
 cyclonedx      pypi    cyclonedx-python-lib==11.12.0 jsonschema==4.26.0
 django         pypi    django==5.2.20
 envoy          script  install-envoy.sh

@@ -139,7 +139,8 @@ static_resources:
                               ]
                             },
                             "record_ttl": "24h",
-                            "release_statuses": [ 401, 403, 404, 407, 408, 421, 425, 429, 501, 503 ],
+                            "release_statuses": [ 401, 403, 404, 407, 421, 425, 429, 501 ],
+                            "replay_statuses": [ "2xx", "3xx", 400, 402, 405, 406, 409, 410, 412, 413, 415, 422 ],
                             "execution": "inline",
                             "event_streams": {},
                             "on_abandoned": "retain",
@@ -176,7 +177,6 @@ static_resources:
                             "max_response_body_bytes": 2097152,
                             "in_flight": "wait",
                             "wait_timeout": "30s",
-                            "release_statuses": [ 401, 407, 408, 421, 425, 429, 501, 503, 529 ],
                             "on_abandoned": "retain",
                             "refusals": {
                               "store_unavailable": { "body": { "error": { "message": "${detail}", "type": "server_error", "param": null, "code": "${refusal}" } } },
@@ -319,6 +319,8 @@ static_resources:
                 # What the retry guard knows of all attempts replaces what Envoy says of the last one.
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" } }
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" } }
+                # How long the service took, without the wait for a connection. A slow 503 or 408 may follow a charge.
+                - append: { header: { key: x-idempotency-execution-attempts, value: "ms=%COMMON_DURATION(US_TX_END:US_RX_BEG:ms)% %COMMON_DURATION(US_TX_END:US_RX_END:ms)%" } }
                 # What the route has rewritten, so that the filter recognizes a second filter's refusal of this request.
                 - append: { header: { key: x-idempotency-execution-attempts, value: "target=%REQ(:AUTHORITY):255% %REQ(:PATH):1024%" } }
           # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.

@@ -23,16 +23,76 @@ pub struct StatusRules {
     pub replay: Vec<u16>,
     /// Single statuses that are released, sorted.
     pub release: Vec<u16>,
+    /// The user has written `release_statuses`, and so vouches for each status in it.
+    pub is_release_written: bool,
 }
 
+/// The client errors that are worth a replay, for a list that can't have all of `4xx`.
+const FINAL_CLIENT_ERRORS: [u16; 11] = [400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422];
+
 impl StatusRules {
-    pub(super) fn new(replay: &[ListedStatus], release: &[ListedStatus]) -> Self {
+    /// The statuses that a timeout handler sends while the work goes on.
+    pub const OF_TIMEOUT_HANDLERS: [u16; 2] = [408, 503];
+
+    pub(super) fn new(
+        replay: &[ListedStatus],
+        release: &[ListedStatus],
+        is_release_written: bool,
+    ) -> Self {
         Self {
             replay_classes: [1, 2, 3, 4, 5]
                 .map(|class| replay.contains(&ListedStatus::Class(class))),
             replay: sorted_singles(replay),
             release: sorted_singles(release),
+            is_release_written,
         }
+    }
+
+    /// Whether only the default list releases `status`, which it does only for a prompt refusal.
+    #[must_use]
+    pub fn is_released_if_prompt(&self, status: u16) -> bool {
+        Self::OF_TIMEOUT_HANDLERS.contains(&status) && !self.is_release_written
+    }
+
+    /// Spells out the lists that release `added` too, because a written list replaces the default.
+    /// They never begin to release a timeout handler's answer, and don't replay it by its class.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lists_that_release(&self, added: &[u16]) -> String {
+        let mut release = [self.release.as_slice(), added].concat();
+        release.retain(|status| {
+            !Self::OF_TIMEOUT_HANDLERS.contains(status)
+                || (self.is_release_written && self.release.contains(status))
+        });
+        release.sort_unstable();
+        release.dedup();
+
+        let mut classes = self.replay_classes;
+        let mut singles = self.replay.clone();
+        let [.., replays_4xx, _] = &mut classes;
+        if *replays_4xx && !release.contains(&408) && !singles.contains(&408) {
+            *replays_4xx = false;
+            singles.extend(FINAL_CLIENT_ERRORS);
+        }
+        singles.retain(|status| !release.contains(status));
+        singles.sort_unstable();
+        singles.dedup();
+
+        if classes == self.replay_classes && singles == self.replay {
+            return format!("release_statuses: {release:?}");
+        }
+
+        let mut replay = Vec::new();
+        for (name, is_replayed) in CLASSES.iter().zip(classes.iter().skip(1)) {
+            if *is_replayed {
+                replay.push((*name).to_owned());
+            }
+        }
+        replay.extend(singles.iter().map(u16::to_string));
+        format!(
+            "release_statuses: {release:?} and replay_statuses: [{}]",
+            replay.join(", ")
+        )
     }
 
     /// Looks a status up in the two lists. One that is in neither is a failure.

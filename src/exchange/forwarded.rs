@@ -8,6 +8,7 @@ use super::lease::{Handover, Lease};
 use super::reading::reserve_chunk;
 use super::replying::Rejection;
 use super::request::Request;
+use super::sending::Sending;
 use super::{ATTEMPT_HEADER, Effect, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::metrics::Counter;
@@ -30,6 +31,7 @@ pub(super) struct Forwarded {
     pub held_back: Option<Reservation>,
     /// When an upload that is still streaming must be complete.
     pub upload_until: Option<Timestamp>,
+    pub sending: Sending,
 }
 
 impl Request {
@@ -66,6 +68,7 @@ impl Request {
         };
         State::Forwarded(Box::new(Forwarded {
             upload_until,
+            sending: Sending::begin(cx.now, self.is_unfinished),
             held_back: self.is_body_open.then_some(self.held),
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),
             request_origin: self.origin,
@@ -84,6 +87,7 @@ impl Forwarded {
         end: bool,
         cx: &mut StepContext<'_>,
     ) -> State {
+        self.sending.note_part(cx.now, end);
         if end {
             self.upload_until = None;
         }
@@ -100,6 +104,7 @@ impl Forwarded {
         }
 
         self.held_back = None;
+        self.sending = Sending::begin(cx.now, false);
         self.resume(cx)
     }
 

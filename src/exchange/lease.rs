@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::control::report_ignored_control_header;
 use super::router_retries::is_guarded;
+use super::sending::Sending;
 use super::{Effect, Forwarded, State, StepContext, StoreOp, Warning};
 use crate::clock::Timestamp;
 use crate::config::{LabelWord, Rule};
@@ -243,6 +244,7 @@ impl Handover {
             protected,
             held_back: None,
             upload_until: None,
+            sending: Sending::begin(cx.now, false),
         };
         Box::new(forwarded).resume(cx)
     }

@@ -86,8 +86,9 @@ pub(super) fn on_head(
         .env
         .stores_labels(&rule)
         .then(|| Box::new(LabelReader::start(&rule, head, is_call)));
-    let request = Request::new(rule, identity, owner, head, end, cx);
+    let mut request = Request::new(rule, identity, owner, head, end, cx);
     if end || !hasher.takes_body() {
+        request.is_unfinished = !end;
         return finish_and_claim(request, partial_identity, hasher, labels, cx);
     }
 
@@ -226,6 +227,7 @@ impl Request {
             held: cx.env.held.begin(identity.key.caller()),
             copy: None,
             is_body_open: false,
+            is_unfinished: false,
             upload: is_upload.then(|| head.headers.number("content-length").unwrap_or(u64::MAX)),
             // A detached request rarely turns inline, so it is spared the call to Envoy.
             is_guarded: target.is_none() && is_guarded(head.attributes),
@@ -254,6 +256,12 @@ impl Request {
         self.held.grow(bytes.saturating_sub(self.held.bytes()))
     }
 
+    /// Notes that trailers have ended the request while its claim is pending.
+    pub const fn on_trailers(&mut self) {
+        self.is_body_open = false;
+        self.is_unfinished = false;
+    }
+
     /// Accounts for an unhashed body chunk while the claim is pending. Returns the next state if
     /// the request is refused.
     pub fn on_body(
@@ -263,6 +271,7 @@ impl Request {
         cx: &mut StepContext<'_>,
     ) -> Option<State> {
         self.is_body_open = !end;
+        self.is_unfinished = !end;
 
         // Don't send 413 yet: it implies that nothing ran, but an earlier attempt may have been
         // forwarded unbuffered.

@@ -28,6 +28,8 @@ pub(super) struct Request {
     pub copy: Option<Vec<u8>>,
     /// Part of the body is buffered, and more is expected.
     pub is_body_open: bool,
+    /// The claim needs no body, and the end of the request has not arrived yet.
+    pub is_unfinished: bool,
     /// Set for an upload: a request with a body under a rule that takes any size. Holds the
     /// `content-length`, or `u64::MAX` without one. The exchange sees none of that body before its
     /// claim.

@@ -56,6 +56,7 @@ impl Forwarded {
             request_origin,
             started,
             protected,
+            sending,
             ..
         } = self;
 
@@ -102,6 +103,7 @@ impl Forwarded {
             end,
             is_from_upstream,
             is_from_execution_listener: false,
+            service_time: sending.service_time(facts, cx.now),
         };
         let request = cx.refusal_context.sent_request(&lease.client_key);
         let capture = Capture::start(head, &lease.rule, request, purpose);

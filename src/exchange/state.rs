@@ -112,7 +112,7 @@ impl State {
             Self::Reading(reading)                => row(reading.body, Arrival,         Unseen,           false, HoldRequest),
             Self::Claiming(_) | Self::Waiting(_)  => row(Frames, Arrival,         Unseen,           false, HoldRequest),
             Self::Forwarded(forwarded) if forwarded.held_back.is_some() => row(Frames, Source, Unseen,  true,  HoldRequest),
-            Self::Forwarded(forwarded) if forwarded.upload_until.is_some() => row(Frames, Source, Unseen, true, Pass),
+            Self::Forwarded(forwarded) if forwarded.sending.is_open => row(Frames, Source, Unseen, true, Pass),
             Self::Forwarded(_)                    => row(Unseen, Source,          Unseen,           true,  Pass),
             Self::Responding(responding)          => row(Unseen, Head::Unseen,    responding.needs(), true, if responding.is_holding() { HoldResponse } else { Pass }),
             Self::Executing(executing) if executing.own_head.is_some() => row(Unseen, Lines, Unseen, false, HoldRequest),
@@ -287,6 +287,7 @@ mod tests {
             code_details: b"via_upstream",
             attempts: Some(1),
             status,
+            connection_wait: std::time::Duration::ZERO,
         };
         let answer = || {
             let (body, trailers) = (

@@ -1,14 +1,17 @@
 //! Where a detached execution goes, and what the response from there says about it.
 
+use std::time::Duration;
+
 use crate::config::{Condition, Config, Execution, Rule};
+use crate::encoding::digits::parse_decimal;
 use crate::http::header_names::{
     ATTEMPTS_HEADER, DETAILS_HEADER, MAX_REPORTED_PATH_BYTES, NO_BYTES_SENT, REDIRECTED_HEADER,
-    ROUTE_ID_HEADER, SERVICE_TIME_HEADER, TARGET_PREFIX,
+    ROUTE_ID_HEADER, SERVICE_MILLIS_PREFIX, SERVICE_TIME_HEADER, TARGET_PREFIX,
 };
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::http::portable::is_portable;
 use crate::request::policy::takes_detour;
-use crate::response::outcome::VIA_UPSTREAM;
+use crate::response::outcome::{VIA_UPSTREAM, is_doubted};
 use crate::response::reply::fit_a_reply;
 use crate::response::request_checksums::SentTarget;
 
@@ -179,6 +182,19 @@ impl<'a> ExecutionReport<'a> {
         let (host, path) = parts.next().zip(parts.next())?;
 
         (path.len() < MAX_REPORTED_PATH_BYTES).then_some(SentTarget { host, path })
+    }
+
+    /// How long the service has taken, if the execution listener reports that and `status` makes it
+    /// matter.
+    pub fn service_time(rule: &Rule, status: u16, headers: &HeaderBlock) -> Option<Duration> {
+        if rule.is_direct || !is_doubted(rule, status) {
+            return None;
+        }
+
+        let mut lines = headers.lines(ATTEMPTS_HEADER);
+        let times = lines.find_map(|line| line.strip_prefix(SERVICE_MILLIS_PREFIX))?;
+        let millis = times.split(|byte| *byte == b' ').filter_map(parse_decimal);
+        millis.max().map(Duration::from_millis)
     }
 
     /// Whether this filter also runs in the execution listener and replied there, probably to this

@@ -24,6 +24,10 @@ pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
 /// A second line of that header, if no attempt has sent a byte. An earlier module reads only the
 /// first line, and would pass a header of another name on to the client.
 pub const NO_BYTES_SENT: &[u8] = b"bytes=0";
+/// Begins a later line of that header, which has the milliseconds from the request's last byte to
+/// the response's first, and to its last if that has come. The JSON transcoder makes a 503 of a
+/// gRPC response's trailers, which may come long after its head.
+pub const SERVICE_MILLIS_PREFIX: &[u8] = b"ms=";
 /// Begins a last line of that header, which has the request's host and path after the route's
 /// rewrites, with a space between them.
 pub const TARGET_PREFIX: &[u8] = b"target=";

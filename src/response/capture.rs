@@ -1,6 +1,9 @@
 //! Follows the upstream's response as it arrives: what it says about the execution, and what is
 //! kept of it.
 
+use std::time::Duration;
+
+use super::doubt::{Doubt, is_doubted};
 use super::event_stream::{LastEvent, is_compressed, is_event_stream};
 use super::grpc_status::{Ending, GrpcHead, code_of, is_protected_grpc, message_of};
 use super::hop::HopReply;
@@ -18,6 +21,7 @@ use super::temporary::{TemporaryError, asks_for_retry, has_pushback};
 use super::verdict::Verdict;
 use crate::config::{Rule, StatusMeaning};
 use crate::http::grpc::ends_in_trailers;
+use crate::http::header_names::SERVER_HEADER;
 use crate::http::headers::HeaderBlock;
 use crate::record::Reason;
 use crate::record::codec::ResponseEncoder;
@@ -28,6 +32,7 @@ use crate::request::labels::{MAX_ERROR_BYTES, error_label};
 pub(crate) struct Capture {
     verdict: Verdict,
     hop: Option<HopReply>,
+    doubt: Option<Doubt>,
     /// The beginning of the body, or of a `grpc-message`, if that has to identify the sender.
     error_prefix: Option<Vec<u8>>,
     /// No body has arrived yet, and the headers may come from an upstream Envoy.
@@ -66,6 +71,8 @@ pub(crate) struct ResponseHead<'a> {
     pub is_from_upstream: bool,
     /// The response has passed the execution listener.
     pub is_from_execution_listener: bool,
+    /// How long the service has taken for it.
+    pub service_time: Duration,
 }
 
 impl<'a> ResponseHead<'a> {
@@ -96,11 +103,25 @@ impl<'a> ResponseHead<'a> {
         }
 
         let grpc_head = GrpcHead::new(self.headers?, rule, is_from_service, passes_on_refusal);
-        Some(if self.is_from_execution_listener {
-            grpc_head.through_listener()
+        Some(grpc_head.with_server_header(self.server_header()))
+    }
+
+    /// Returns the name of the header that has the upstream's `server`. An execution listener may
+    /// overwrite `server` itself in every response.
+    const fn server_header(&self) -> &'static str {
+        if self.is_from_execution_listener {
+            SERVER_HEADER
         } else {
-            grpc_head
-        })
+            "server"
+        }
+    }
+
+    /// Returns what may speak against a release that rests on the status alone.
+    fn doubt(&self, rule: &Rule, verdict: &Verdict) -> Option<Doubt> {
+        if !is_doubted(rule, self.status) || verdict.terms.stated.is_some() {
+            return None;
+        }
+        Doubt::from_head(self.headers, self.server_header(), self.service_time)
     }
 
     /// Returns the verdict of the HTTP status, and of the headers if they are the service's.
@@ -173,6 +194,7 @@ impl Capture {
         let mut capture = Self {
             verdict,
             hop,
+            doubt: head.doubt(rule, &verdict).filter(|_| is_from_service),
             error_prefix: verdict.may_be_proxy_error.then(Vec::new),
             is_head_undecided: !end
                 && announced != Some(0)
@@ -223,11 +245,11 @@ impl Capture {
         }
     }
 
-    /// Returns the outcome as far as the response's head shows it. What looks like another Envoy's
+    /// Returns the outcome as far as the response's head shows it. What looks like another proxy's
     /// own error counts as a lost request, because only the body can prove the opposite.
     pub fn outcome_by_head(&self, headers: Option<&HeaderBlock>) -> Outcome {
         let is_envoys_own = self.is_head_undecided || !headers.is_some_and(is_passed_on_by_envoy);
-        if self.may_report_loss && is_envoys_own {
+        if (self.may_report_loss && is_envoys_own) || self.may_be_apaches_page() {
             self.outcome_without_body()
         } else {
             self.outcome()
@@ -400,8 +422,14 @@ impl Capture {
             }
         }
 
-        self.verdict
-            .outcome(self.hop, self.error_prefix.as_deref().unwrap_or_default())
+        let body = self.error_prefix.as_deref().unwrap_or_default();
+        let outcome = self.verdict.outcome(self.hop, body);
+        if outcome == Outcome::NotProcessed
+            && let Some(reason) = self.doubt.and_then(|doubt| doubt.reason(body))
+        {
+            return Outcome::Failed(reason);
+        }
+        outcome
     }
 
     /// Returns the outcome of a response whose body could not be read. "Not processed" becomes a
@@ -495,12 +523,17 @@ impl Capture {
         self.kept.finish(self.verdict.status, self.is_grpc)
     }
 
-    /// Whether the response may still turn out to be another Envoy's error for a lost request.
+    fn may_be_apaches_page(&self) -> bool {
+        self.doubt.is_some_and(|doubt| doubt.may_be_apaches)
+    }
+
+    /// Whether the response may still turn out to be another proxy's error for a lost request.
     fn may_still_be_proxy_error(&self) -> bool {
         let Some(prefix) = &self.error_prefix else {
             return false;
         };
         self.is_head_undecided
+            || self.may_be_apaches_page()
             || (self.may_report_loss && prefix.len() < MAX_ERROR_PREFIX_BYTES)
             || (!prefix.is_empty() && may_become_intermediary(prefix))
     }

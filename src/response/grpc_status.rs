@@ -14,7 +14,7 @@ use super::verdict::Verdict;
 use crate::config::{Rule, StatusMeaning};
 use crate::encoding::digits::parse_decimal;
 use crate::http::grpc::{Code, STATUS};
-use crate::http::header_names::{REFUSAL_HEADER, SERVER_HEADER};
+use crate::http::header_names::REFUSAL_HEADER;
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 use crate::record::Reason;
@@ -116,11 +116,10 @@ impl GrpcHead {
         }
     }
 
-    /// Reads the upstream's `server` from the header in which the execution listener reports it.
-    /// The listener overwrites `server` itself in every response.
-    pub fn through_listener(self) -> Self {
+    /// Reads the upstream's `server` from the header of this name.
+    pub fn with_server_header(self, server_header: &'static str) -> Self {
         Self {
-            server_header: SERVER_HEADER,
+            server_header,
             ..self
         }
     }

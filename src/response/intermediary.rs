@@ -130,6 +130,22 @@ pub(super) fn is_never_processed(body: &[u8]) -> bool {
             .is_some_and(proves_no_processing)
 }
 
+/// Whether a text that reports no lost request has one of Envoy's other errors anywhere. Those are
+/// about a request that it has never sent.
+pub(super) fn mentions_unsent_request(text: &[u8]) -> bool {
+    let errors: [&[u8]; 4] = [
+        b"no healthy upstream",
+        b"no_healthy_upstream",
+        ENVOY_RESET_HALVES.0,
+        EARLY_RESET,
+    ];
+    errors.iter().any(|error| contains(text, error))
+}
+
+pub(super) fn contains(text: &[u8], part: &[u8]) -> bool {
+    text.windows(part.len()).any(|window| window == part)
+}
+
 /// Whether `rest`, the text after `ENVOY_RESET_TEXT`, names a reset reason which means that the
 /// upstream never processed the request.
 fn proves_no_processing(rest: &[u8]) -> bool {

@@ -4,6 +4,7 @@ mod answer;
 pub(crate) mod capture;
 mod code_details;
 pub mod control;
+mod doubt;
 mod event_stream;
 mod grpc_call;
 mod grpc_refusal;

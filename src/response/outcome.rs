@@ -4,6 +4,7 @@
 //! setting of the rule. Whatever is uncertain is a failure.
 
 pub use super::code_details::VIA_UPSTREAM;
+pub use super::doubt::{MAX_REFUSAL_TIME, is_doubted};
 use super::grpc_status::{Ending, GrpcHead};
 pub use super::hop::HopReply;
 use super::intermediary::is_intermediary_failure;
@@ -60,8 +61,8 @@ pub enum Released {
     Failure,
 }
 
-/// Classifies an upstream response whose headers say nothing of its record. See
-/// [`Verdict::outcome`].
+/// Classifies an upstream response whose headers say nothing of its record, and whose status is not
+/// in doubt. See [`Verdict::outcome`] and [`is_doubted`].
 #[must_use]
 pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
     Verdict::from_status(rule, status).outcome(refusal.map(HopReply::from_kind), body)

@@ -8,6 +8,8 @@
 //! execution listener: an internal listener that routes it and reports its own details in response
 //! headers.
 
+use std::time::Duration;
+
 use super::code_details::{
     EARLY_RESET, LATE_RESET, NEVER_PROCESSED, NEVER_ROUTED, OWN_DETAILS, TIMEOUTS, VIA_UPSTREAM,
     nothing_ran,
@@ -29,6 +31,8 @@ pub struct ResponseFacts<'a> {
     /// `upstream.request_attempt_count`.
     pub attempts: Option<u64>,
     pub status: u16,
+    /// `upstream.cx_pool_ready_duration`, for a 503 or 408. Otherwise, or if Envoy has none, zero.
+    pub connection_wait: Duration,
 }
 
 /// Envoy's attributes when the stream closes.
@@ -147,6 +151,7 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
         code_details,
         attempts: facts.attempts,
         status: facts.status,
+        connection_wait: Duration::ZERO,
     };
     response_source(&facts, trust_route_retries)
 }
@@ -234,6 +239,7 @@ mod tests {
                     code_details: details.as_bytes(),
                     attempts,
                     status: 503,
+                    connection_wait: Duration::ZERO,
                 },
                 trust,
             )

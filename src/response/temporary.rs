@@ -41,17 +41,17 @@ impl TemporaryError {
     }
 }
 
-/// Spells out the whole list, because one with only `status` would replace the default.
+/// Names the settings that release `status`, and what writing the first list costs.
 fn how_to_release(status: u16, statuses: &StatusRules) -> String {
-    let mut released = statuses.release.clone();
-    released.insert(released.partition_point(|listed| *listed < status), status);
-
-    let change = format!("set release_statuses: {released:?}");
-    if statuses.replay.contains(&status) {
-        format!("remove it from replay_statuses, and {change}")
-    } else {
-        change
+    let lists = statuses.lists_that_release(&[status]);
+    if statuses.is_release_written {
+        return format!("set {lists}");
     }
+
+    format!(
+        "let your service send the header of not_processed with it. Or set {lists}, \
+         but then even a prompt 503 or 408 of your service blocks its key"
+    )
 }
 
 /// The same for the status of a gRPC call.

@@ -3,6 +3,8 @@
 //! A staged reply is a local reply that is sent in steps, because proxy-wasm can't send trailers or
 //! gRPC messages with it. Its response callbacks add them.
 
+use std::time::Duration;
+
 use super::ExchangeId;
 use super::body_reader::{Ask, BodyReport, ask_reader};
 use super::effects::{Effects, Withheld};
@@ -224,6 +226,7 @@ impl TrackedExchange {
             code_details: &[],
             attempts: None,
             status: 0,
+            connection_wait: Duration::ZERO,
         };
         let event = Event::ResponseHead {
             facts,

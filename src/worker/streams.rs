@@ -1,9 +1,12 @@
 //! Handles the callbacks of a stream that has an exchange.
 
+use std::time::Duration;
+
 use super::entry::TrackedExchange;
 use super::host::{Action, Direction, HeaderMap, Host, HostError, StreamId, number};
 use super::services::WorkerRefs;
 use super::{ExchangeId, Worker};
+use crate::config::StatusRules;
 use crate::encoding::digits::parse_decimal;
 use crate::exchange::{Body, Event, Head, Warning};
 use crate::http::grpc::is_ok as is_grpc_status_ok;
@@ -233,6 +236,7 @@ impl TrackedExchange {
             code_details: &source.code_details,
             attempts: source.attempts,
             status,
+            connection_wait: read_connection_wait(host, stream, status),
         };
         let event = Event::ResponseHead {
             facts,
@@ -386,6 +390,17 @@ fn response_status<H: Host>(host: &H, stream: StreamId, headers: Option<&HeaderB
     status
         .and_then(|status| status.try_into().ok())
         .unwrap_or(0)
+}
+
+/// Reads how long the request has waited for a connection, if its status makes that matter.
+fn read_connection_wait<H: Host>(host: &H, stream: StreamId, status: u16) -> Duration {
+    if !StatusRules::OF_TIMEOUT_HANDLERS.contains(&status) {
+        return Duration::ZERO;
+    }
+
+    let value = host.attribute(stream, &["upstream", "cx_pool_ready_duration"]);
+    let nanos = value.ok().flatten().as_deref().and_then(number);
+    Duration::from_nanos(nanos.unwrap_or(0))
 }
 
 /// Whether the router marked the response as an upstream's. Local replies never get this header.

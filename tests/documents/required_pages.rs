@@ -1,8 +1,7 @@
-//! The seven pages that a user must read are short, and each guide warns of double charges.
+//! The seven pages that a user must read are short.
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
-use testkit::files::{read, yaml_after};
-use testkit::merge::parse_yaml;
+use testkit::files::read;
 
 const SHARED_PAGES: [&str; 6] = [
     "README.md",
@@ -30,17 +29,6 @@ fn each_setup_requires_at_most_7000_words() {
             words <= MAX_WORDS,
             "{words} words with {guide}: move a whole topic to the reference, and don't squeeze sentences"
         );
-    }
-}
-
-/// The tests with real proxies use the lists of the reference.
-#[test]
-fn each_guide_has_the_tested_lists_that_make_503_a_failure() {
-    let tested = yaml_after("docs/reference/guarantees.md", "## Treat 503 and 408");
-
-    for guide in SETUP_GUIDES {
-        let shown = yaml_after(guide, "# Check your service's statuses");
-        assert_eq!(parse_yaml(&shown), parse_yaml(&tested), "{guide}");
     }
 }
 

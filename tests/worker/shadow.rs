@@ -296,9 +296,9 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
     }
 }
 
-/// The end of a warning that advises the operator to add 409 to `release_statuses`. In the tests'
+/// A part of a warning that advises the operator to add 409 to `release_statuses`. In the tests'
 /// names, an error is named if the log has this warning.
-const ADVICE: &str = "status 409. If such a request has no effect, set release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]";
+const ADVICE: &str = "status 409. If such a request has no effect, let your service send the header of not_processed with it. Or set release_statuses: [401, 407, 409, 421, 425, 429, 501]";
 
 fn has_advice(proxy: &mut Proxy) -> bool {
     let warnings = &proxy.host().warnings;

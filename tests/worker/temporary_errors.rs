@@ -7,7 +7,7 @@ use serde_json::json;
 use simulation::proxy::{Memory, Proxy, Request};
 
 use crate::detached::{ATTEMPTS, DETAILS, Executions as _, KINDS, Kind, SERVICE_TIME};
-use crate::{proxy, with_rule};
+use crate::{SECOND, proxy, with_rule};
 
 const RETRY_AFTER: (&str, &str) = ("retry-after", "3");
 
@@ -35,7 +35,7 @@ fn only_a_stored_client_error_that_asks_for_a_retry_is_counted() {
 }
 
 #[test]
-fn the_list_in_the_log_lets_the_retry_run_and_keeps_the_defaults() {
+fn the_lists_in_the_log_let_the_retry_run_but_not_after_a_timeout_handler() {
     let mut proxy = proxy();
     for key in ["k", "other"] {
         let first = proxy.post(key, "b");
@@ -44,27 +44,37 @@ fn the_list_in_the_log_lets_the_retry_run_and_keeps_the_defaults() {
     assert_eq!(proxy.retry("b"), "replayed 409 conflict");
     assert_eq!(proxy.executions.len(), 2);
 
-    // The two errors cause one warning, which ends with a list for `release_statuses`.
+    // The two errors cause one warning, which has both lists and their price.
     let [line] = &proxy.host().warnings[..] else {
         panic!("expected one line");
     };
     assert!(line.contains("rule payments, status 409"), "{line}");
-    let (_, list) = line.split_once("release_statuses: ").unwrap();
-    let list: Vec<u16> = serde_json::from_str(list).unwrap();
+    assert!(line.contains("even a prompt 503 or 408"), "{line}");
+    let advised = json!({
+        "release_statuses": list_after("release_statuses", line),
+        "replay_statuses": list_after("replay_statuses", line),
+    });
 
-    // With that list, 409 releases the key, and 429 and 503 still do.
-    for status in [409, 429, 503] {
-        assert_releases_the_key(status, &list);
+    for (status, retry, runs) in [
+        (409, "forwarded", 2),
+        (429, "forwarded", 2),
+        (404, "replayed 404 later", 1),
+        (503, "424 failed", 1),
+        (408, "424 failed", 1),
+    ] {
+        let mut proxy = with_rule(advised.clone());
+        let first = proxy.post("k", "b");
+        proxy.pass(5 * SECOND);
+        proxy.respond(first, status, "later");
+        assert_eq!(proxy.retry("b"), retry);
+        assert_eq!(proxy.executions.len(), runs, "{status}");
     }
 }
 
-fn assert_releases_the_key(status: u16, release_statuses: &[u16]) {
-    let mut proxy = with_rule(json!({"release_statuses": release_statuses}));
-    let first = proxy.post("k", "b");
-    proxy.respond_with(first, status, &[RETRY_AFTER], "later");
-    assert_eq!(proxy.retry("b"), "forwarded");
-    assert_eq!(proxy.executions.len(), 2);
-    assert_eq!(proxy.count(Counter::StoredWithRetryAfter), 0);
+fn list_after<'a>(setting: &str, line: &'a str) -> Vec<&'a str> {
+    let (_, rest) = line.split_once(&format!("{setting}: [")).unwrap();
+    let (list, _) = rest.split_once(']').unwrap();
+    list.split(", ").collect()
 }
 
 /// If the rule lists 409 in `replay_statuses`, the warning also says to remove it from there.
@@ -73,7 +83,7 @@ fn a_status_that_is_listed_for_replay_has_to_leave_that_list() {
     let mut proxy = with_rule(json!({"replay_statuses": ["2xx", 409]}));
     let first = proxy.post("k", "b");
     proxy.respond_with(first, 409, &[RETRY_AFTER], "conflict");
-    assert!(proxy.host().warnings[0].contains("remove it from replay_statuses"));
+    assert!(proxy.host().warnings[0].contains("replay_statuses: [2xx],"));
 }
 
 /// With `outcome=complete` in its control header, the service says that the 409 is to be stored.

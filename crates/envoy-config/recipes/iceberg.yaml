@@ -15,7 +15,7 @@
   # validate --allow on_failure@rule/iceberg
   on_failure: release
   control: { header: x-idempotency-control }
-  # A retry with a fresh token runs.
+  # A retry with a fresh token runs. Without on_failure: release, take out 408 and 503, which may follow a commit.
   release_statuses: [401, 403, 407, 408, 419, 421, 425, 429, 501, 503]
   # A client reads 409 as "commit failed", and may delete the commit's files. 500 and 503 mean "state unknown".
   statuses: { in_flight: 503, failed: 500, abandoned: 500, response_not_kept: 500 }

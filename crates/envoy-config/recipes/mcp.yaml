@@ -14,7 +14,9 @@
       - { body: { as: value, exclude: [/params/_meta] }, authority: host }
   record_ttl: 24h
   # A client sends the call again with a wider token after 403, and in a new session after 404.
-  release_statuses: [401, 403, 404, 407, 408, 421, 425, 429, 501, 503]
+  # 503 and 408 are in neither list, because a timeout handler sends them while the tool runs. So they block the key.
+  release_statuses: [401, 403, 404, 407, 421, 425, 429, 501]
+  replay_statuses: [2xx, 3xx, 400, 402, 405, 406, 409, 410, 412, 413, 415, 422]
   # The server may answer with an event stream, which passes as it arrives and is kept up to its result.
   execution: inline
   event_streams: {}

@@ -14,8 +14,7 @@
   # The SDKs retry only twice, so an early retry waits for the first call.
   in_flight: wait
   wait_timeout: 30s
-  # The usual statuses and 529, "overloaded". x-should-retry proves nothing: it also follows a call that ran.
-  release_statuses: [401, 407, 408, 421, 425, 429, 501, 503, 529]
+  # Don't make x-should-retry the header of not_processed: it also follows a call that ran.
   on_abandoned: retain
   refusals:
     store_unavailable: &server_error { body: { error: { message: "${detail}", type: server_error, param: null, code: "${refusal}" } } }

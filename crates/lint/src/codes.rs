@@ -670,11 +670,11 @@ codes! {
         meaning: "`release_statuses` lacks 401, 407, 408, 421, 425 or 429, so the filter stores \
             and replays that status like any other `4xx`. These statuses ask the client to try \
             again, but the client then gets the same error until the record expires.",
-        remedy: "Include the default statuses in `release_statuses`, because your list replaces \
-            the default list. If your service can answer with such a status after a request has \
-            taken effect, leave that status out of `release_statuses`, and list single statuses in \
-            `replay_statuses` in place of `4xx`. The filter then treats that status as a failure. \
-            If you want the status to be replayed, list it in `replay_statuses`.",
+        remedy: "Include 401, 407, 421, 425 and 429 in `release_statuses`, because your list \
+            replaces the default list. Leave 408 out, because a timeout handler sends it after a \
+            request has taken effect. List single statuses in `replay_statuses` in place of `4xx`, \
+            so that the filter treats 408 as a failure. If you want a status to be replayed, list \
+            it in `replay_statuses`.",
     }
     RuleUnchecked = "rule-unchecked" {
         meaning: "So many rules or routes begin alike that the checks for `rule-unreachable` and \

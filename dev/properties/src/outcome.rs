@@ -31,6 +31,7 @@ fn check_source(details: &[u8], attempts: u64, status: u16) {
                 code_details: details,
                 attempts,
                 status,
+                connection_wait: std::time::Duration::ZERO,
             },
             trust,
         )

@@ -122,6 +122,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         statuses: StatusRules::new(
             shared.replay_statuses.get()?,
             shared.release_statuses.get()?,
+            shared.release_statuses.given().is_some(),
         ),
         on_failure: shared.on_failure.value()?,
         on_unknown: shared.on_unknown.value()?,

@@ -182,10 +182,12 @@ settings! {
         /// Responses that are kept and replayed.
         replay_statuses: Vec<ListedStatus> [REPLAYED] = ["2xx", "3xx", "4xx"];
         /// Responses that mean "not processed": nothing is kept, and a retry runs again. A status
-        /// here wins over its class in `replay_statuses`, and must not also be listed there. Your
-        /// list replaces the default, so include the default statuses. 307 and 308 always release
-        /// the key, unless `replay_statuses` lists them singly: the client sends the same request
-        /// to another target.
+        /// here wins over its class in `replay_statuses`, and must not also be listed there. By
+        /// default, 408 and 503 release the key [only if they are
+        /// prompt](reference/guarantees.md#a-slow-503-or-408). Your list replaces the default, and
+        /// releases its statuses at any time, so include the default statuses except for those two.
+        /// 307 and 308 always release the key, unless `replay_statuses` lists them singly: the
+        /// client sends the same request to another target.
         release_statuses: Vec<ListedStatus> [RELEASED] = [401, 407, 408, 421, 425, 429, 501, 503];
         not_processed: NotProcessedSettings;
         control: ControlSettings;

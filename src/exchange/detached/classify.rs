@@ -1,5 +1,7 @@
 //! Decides what a detached execution's response says about the execution, and what is kept of it.
 
+use std::time::Duration;
+
 use super::answer::{ExecutionResponse, NotDispatched};
 use crate::config::Rule;
 use crate::exchange::lease::Lease;
@@ -15,11 +17,13 @@ use crate::response::outcome::{
 use crate::response::verdict::is_sent_elsewhere;
 
 /// Determines the execution's outcome from its response, and encodes the response for the store.
-/// Notes in `lease` what the response says about earlier attempts and about its record.
+/// Notes in `lease` what the response says about earlier attempts and about its record. `elapsed`
+/// is the time of the whole callout.
 pub(super) fn classify(
     lease: &mut Lease,
     response: &ExecutionResponse<'_>,
     request_origin: Option<&[u8]>,
+    elapsed: Duration,
     cx: &mut StepContext<'_>,
 ) -> (Outcome, Option<Captured>) {
     let headers = response.headers;
@@ -68,6 +72,8 @@ pub(super) fn classify(
         end: response.is_only_a_head(),
         is_from_upstream: facts.code_details == Some(VIA_UPSTREAM),
         is_from_execution_listener: !lease.rule.is_direct,
+        service_time: ExecutionReport::service_time(&lease.rule, status, headers)
+            .unwrap_or(elapsed),
     };
     let purpose = Purpose::Keep {
         request_origin,

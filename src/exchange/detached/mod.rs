@@ -285,9 +285,15 @@ impl Executing {
                 (Outcome::Failed(reason), None, reply)
             }
             ExecutionAnswer::Answered(answered) => {
-                cx.env.learn_time(&lease.rule, cx.now.since(started));
-                let (outcome, response) =
-                    classify(&mut lease, &answered, request_origin.as_deref(), cx);
+                let elapsed = cx.now.since(started);
+                cx.env.learn_time(&lease.rule, elapsed);
+                let (outcome, response) = classify(
+                    &mut lease,
+                    &answered,
+                    request_origin.as_deref(),
+                    elapsed,
+                    cx,
+                );
                 let overall = lease.overall_outcome(outcome, response.is_some());
 
                 let outage = if overall == Outcome::NotSent {

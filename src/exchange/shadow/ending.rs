@@ -56,6 +56,7 @@ impl Shadow {
             end,
             is_from_upstream: true,
             is_from_execution_listener: false,
+            service_time: self.sending.service_time(facts, cx.now),
         };
         let request = cx.refusal_context.sent_request(&self.client_key);
         let capture = Capture::start(head, &self.rule, request, Purpose::Measure);

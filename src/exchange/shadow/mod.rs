@@ -36,6 +36,7 @@ use self::report::UNDECIDED;
 use super::call::OpenCall;
 use super::identify::{Identity, PartialIdentity, count_ignored_key, identify, start_hasher};
 use super::lease::Lease;
+use super::sending::Sending;
 use super::{Body, Event, EventInterest, Gate, Head, LogOutcome, State, StepContext};
 use crate::config::Rule;
 use crate::http::headers::RequestHead;
@@ -70,6 +71,7 @@ pub(super) struct Shadow {
     /// Set if the key may be in the body.
     partial_identity: Option<PartialIdentity>,
     phase: Phase,
+    sending: Sending,
     /// Set if `enforce` would have detached the request.
     detached: Option<Detached>,
     /// A hash of the raw body if the rule compares values; otherwise empty.
@@ -140,6 +142,7 @@ impl Shadow {
                 held,
                 call,
             },
+            sending: Sending::begin(cx.now, !end),
             body_hash: Vec::new(),
             response: None,
             response_bytes: 0,
@@ -174,11 +177,17 @@ impl Shadow {
                 }
                 return State::Done;
             }
-            Event::RequestBody { chunk, end, .. } => self.on_request_body(chunk, end, cx),
+            Event::RequestBody { chunk, end, .. } => {
+                self.sending.note_part(cx.now, end);
+                self.on_request_body(chunk, end, cx);
+            }
             Event::RequestTrailers { .. } => {
-                // A callout can't carry trailers.
-                self.detached = None;
-                self.request_claim(cx);
+                self.sending.note_part(cx.now, true);
+                if matches!(self.phase, Phase::Hashing { .. }) {
+                    // A callout can't carry trailers.
+                    self.detached = None;
+                    self.request_claim(cx);
+                }
             }
             Event::StoreAnswered(answer) => self.on_store_answered(answer, cx),
             Event::ResponseHead {
@@ -219,6 +228,8 @@ impl Shadow {
         EventInterest {
             request: if is_hashing {
                 Body::Bytes
+            } else if awaits_head && self.sending.is_open {
+                Body::Frames
             } else {
                 Body::Unseen
             },

@@ -6,4 +6,5 @@ pub mod guarantees;
 pub mod hops;
 pub mod not_processed;
 pub mod outcomes;
+pub mod timeout_handlers;
 pub mod ways_out;

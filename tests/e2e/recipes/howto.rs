@@ -15,7 +15,7 @@ use testkit::envoy::config::repository;
 use testkit::*;
 
 /// The first YAML or JSON below a heading of these pages.
-fn recipe(heading: &str, language: &str) -> Value {
+pub fn recipe(heading: &str, language: &str) -> Value {
     let read = |page| std::fs::read_to_string(repository().join(page)).unwrap();
     let text = [
         "docs/reference/envoy.md",
@@ -36,7 +36,7 @@ fn recipe(heading: &str, language: &str) -> Value {
 }
 
 /// `payments.v1.Payments`, whose method `Create` takes and returns a `Payment {int32 amount = 1}`.
-fn payments() -> FileDescriptorSet {
+pub fn payments() -> FileDescriptorSet {
     let text = |text: &str| Some(text.to_owned());
     let amount = FieldDescriptorProto {
         name: text("amount"),
@@ -159,9 +159,8 @@ async fn a_large_upload_is_known_by_its_digest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
-    let plugin = testkit::plugin_with(
-        json!({"release_statuses": [401, 402, 407, 408, 419, 421, 425, 429, 501, 503]}),
-    );
+    let plugin =
+        testkit::plugin_with(json!({"release_statuses": [401, 402, 407, 419, 421, 425, 429, 501]}));
     let (envoy, service) = Envoy::builder().plugin(plugin).with_service().await;
 
     let (key, request) = new_payment("/purchases");

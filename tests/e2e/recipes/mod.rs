@@ -1,7 +1,7 @@
 //! The recipes, as they are shipped or shown.
 
 mod apis;
-mod howto;
+pub mod howto;
 mod mcp;
 mod openai;
 mod webhooks;

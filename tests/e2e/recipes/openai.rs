@@ -123,13 +123,13 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, servic
     }
 }
 
-/// Both errors have `x-should-retry: true`, but only 529 (overloaded) frees the key.
+/// Both errors have `x-should-retry: true`, but only the prompt 503 frees the key.
 pub async fn only_a_status_says_that_a_call_was_not_processed(
     envoy: &Envoy,
     service: &FakeService,
 ) {
     // Each row has the service's first status, and then the retry's status and the runs.
-    for (status, expected) in [(529, (200, 2)), (500, (424, 1))] {
+    for (status, expected) in [(503, (200, 2)), (500, (424, 1))] {
         let key = unique_key();
         let call = Request::post(PATH).key(&key).json(&json!({"model": "any"}));
         let error = Reply::status(status).header("x-should-retry", "true");

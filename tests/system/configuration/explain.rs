@@ -170,9 +170,10 @@ fn the_services_statuses_are_grouped_by_what_becomes_of_the_record() {
             .clone()
     };
     assert_eq!(
-        statuses("released"),
-        "307-308, 401, 407-408, 421, 425, 429, 501, 503"
+        statuses("is released"),
+        "307-308, 401, 407, 421, 425, 429, 501"
     );
+    assert_eq!(statuses("within 2.5s or with Retry-After"), "408, 503");
     assert_eq!(statuses("kept as failed"), "500, 502, 504-599");
 }
 

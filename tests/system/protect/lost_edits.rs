@@ -7,7 +7,7 @@ use super::{Folder, without_writing};
 
 const SETTINGS: &str = "idempotency.yaml";
 const MODE: &str = "  mode: enforce\n";
-/// The guide's lists for a service that can answer 503 after a charge.
+/// The manual's lists for a service that can answer 503 after a charge.
 const WITH_LISTS: &str = "  mode: enforce
   replay_statuses: [2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422]
   release_statuses: [401, 407, 421, 425, 429, 501]

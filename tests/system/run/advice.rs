@@ -285,7 +285,7 @@ async fn release_statuses_without_the_defaults_get_a_warning() {
 
     let running = Running::start_in(scratch.path()).await;
     running
-        .wait_output("release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]")
+        .wait_output("release_statuses: [401, 407, 409, 421, 425, 429, 501]")
         .await;
 }
 

@@ -84,8 +84,8 @@ pub const OBJECTIONS: [Counter; 12] = [
             attempt. Once you enforce, such a retry doesn't reach your service, and gets the first status \
             again",
         advice: "if the first status means \"try again\" and the request had no effect, add that status to \
-            release_statuses, so that the retry runs. Your list replaces the default, so keep those statuses \
-            too. If replay_statuses lists the status, remove it there. If the first status was a success, you \
+            release_statuses, so that the retry runs. A warning in the proxy's log shows the lists to \
+            write. If the first status was a success, you \
             don't need to change anything, and can pass --accept shadow.other_status",
     },
     Counter {

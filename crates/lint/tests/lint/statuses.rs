@@ -29,12 +29,17 @@ fn a_list_that_replaces_the_default_gets_one_warning_with_the_whole_list() {
     let checked = validate("release_statuses: [409]");
     assert_eq!(count_warnings(&checked), 1, "{checked:?}");
 
-    let advice = "release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]";
+    let released = "release_statuses: [401, 407, 409, 421, 425, 429, 501]";
+    let replayed = "replay_statuses: [2xx, 3xx, 400, 402, 403, 404, 405, 410, 412, 413, 415, 422]";
+    let advice = format!("{released} and {replayed}");
 
     // The output wraps its lines.
     let words: Vec<&str> = checked.out.split_whitespace().collect();
-    assert!(words.join(" ").contains(advice), "{checked:?}");
-    assert_eq!(count_warnings(&validate(advice)), 0);
+    assert!(words.join(" ").contains(&advice), "{checked:?}");
+    assert_eq!(
+        count_warnings(&validate(&format!("{released}, {replayed}"))),
+        0
+    );
 }
 
 #[test]

@@ -70,11 +70,12 @@ impl Hop<'_> {
             Some(_) | None => reader.unlisted(entry.name().unwrap_or(entry.kind()), entry.node()),
         }
 
-        // That count differs for a detached request, but only the module reads the report.
+        // These differ for a detached request, but only the module reads the report.
         if filter.mentions(ATTEMPTS_HEADER) {
-            reader
-                .found
-                .retain(|difference| difference.name != "%UPSTREAM_WIRE_BYTES_SENT%");
+            reader.found.retain(|difference| {
+                let name = &difference.name;
+                name != "%UPSTREAM_WIRE_BYTES_SENT%" && !name.starts_with("%COMMON_DURATION")
+            });
         }
 
         reader

@@ -1,7 +1,8 @@
 //! A proxy stands between `run` and the service, while the service is stopped, killed or reloaded.
 //!
-//! The filter releases a key after a 503, and blocks it with 424 after a 502. So a proxy must
-//! answer 503 only for a request that the service never got. docs/reference/proxies.md ("the page")
+//! The filter releases a key after a prompt 503, and blocks it with 424 after a 502. So a proxy must
+//! answer 503 only for a request that the service never got, unless the filter knows its page.
+//! docs/reference/proxies.md ("the page")
 //! recommends settings for each proxy, and describes a rehearsal that checks them.
 
 use testkit::files::read;
@@ -48,11 +49,6 @@ const RAN_ON_RETRY: Outcome = Outcome {
 const COMPLETED: Outcome = Outcome {
     first: 201,
     retry: 201,
-    runs: 1,
-};
-const BLOCKED_AFTER_ITS_RUN: Outcome = Outcome {
-    first: 502,
-    retry: 424,
     runs: 1,
 };
 const BLOCKED_WITHOUT_A_RUN: Outcome = Outcome {
@@ -115,37 +111,24 @@ async fn behind_nginx_the_script_keeps_the_pause_until_the_service_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn by_default_apache_charges_twice_after_a_kill_or_a_reload_of_php_fpm() {
+async fn by_default_apache_charges_once_and_an_outage_blocks_payments() {
     let shop = Shop::new(Server::PhpFpm).await;
     let apache = Proxy::apache(&shop, "").await;
     let mut proxied = ProxiedShop::new(shop, apache).await;
 
-    assert_eq!(proxied.pay_during_outage().await, RAN_ON_RETRY);
-
-    for fault in [Fault::KilledWorkers, Fault::Reload] {
-        let outcome = proxied.pay_during(fault, WITH_BODY).await;
-        assert_eq!((outcome.first, outcome.runs), (503, 2), "{fault:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn with_the_recommended_settings_apache_charges_once_and_an_outage_blocks_payments() {
-    let shop = Shop::new(Server::PhpFpm).await;
-    let apache = Proxy::apache(&shop, &page::block("apache")).await;
-    let mut proxied = ProxiedShop::new(shop, apache).await;
-
-    assert_eq!(proxied.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
+    let outage = proxied.pay_during_outage().await;
+    assert_eq!((outage.first, outage.retry, outage.runs), (503, 424, 0));
     proxied.assert_no_kill_repeats_a_payment().await;
 
-    let reloaded = proxied.pay_during(Fault::Reload, WITH_BODY).await;
-    assert_eq!(reloaded, BLOCKED_AFTER_ITS_RUN);
+    let reload = proxied.pay_during(Fault::Reload, WITH_BODY).await;
+    assert_eq!((reload.first, reload.retry, reload.runs), (503, 424, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rule_that_treats_503_as_a_failure_replaces_the_apache_settings() {
+async fn a_rule_that_treats_503_as_a_failure_covers_a_custom_error_page_of_apache() {
     let rule_patch = settings_that_treat_503_as_a_failure();
     let shop = Shop::new(Server::PhpFpm).await;
-    let apache = Proxy::apache(&shop, "").await;
+    let apache = Proxy::apache(&shop, r#"ErrorDocument 503 "Back soon""#).await;
     let mut proxied = ProxiedShop {
         front: Front::run_with(apache.addr(), &rule_patch).await,
         _proxy: apache,
@@ -183,7 +166,7 @@ async fn assert_a_pause_releases_the_key(proxied: &mut ProxiedShop) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reload_of_php_fpm_through_the_script_blocks_no_payment() {
     let mut shop = Shop::new(Server::PhpFpm).await;
-    let apache = Proxy::apache(&shop, &page::block("apache")).await;
+    let apache = Proxy::apache(&shop, "").await;
     let front = Front::run(apache.addr()).await;
     let command = replaced(
         &page::restart_command(&front, apache.addr()),

@@ -113,6 +113,8 @@ filter_chains:
             {%- if is_pinned && !has_retry_guard %}
             - append: { header: { key: x-idempotency-execution-attempts, value: "bytes=%UPSTREAM_WIRE_BYTES_SENT%" } }
             {%- endif %}
+            # How long the service took, without the wait for a connection. A slow 503 or 408 may follow a charge.
+            - append: { header: { key: x-idempotency-execution-attempts, value: "ms=%COMMON_DURATION(US_TX_END:US_RX_BEG:ms)% %COMMON_DURATION(US_TX_END:US_RX_END:ms)%" } }
             # What the route has rewritten, so that the filter recognizes a second filter's refusal of this request.
             - append: { header: { key: x-idempotency-execution-attempts, value: "target=%REQ(:AUTHORITY):255% %REQ(:PATH):1024%" } }
       # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.

@@ -1,6 +1,7 @@
 //! Finds the outcomes after which a new rule releases a key that the old rule has kept.
 
-use idempotency::config::{OnFailure, Rule, StatusMeaning};
+use idempotency::config::{OnFailure, Rule, StatusMeaning, StatusRules};
+use idempotency::response::outcome::is_doubted;
 use idempotency::response::verdict::is_sent_elsewhere;
 
 use super::{Change, Kind};
@@ -15,6 +16,7 @@ pub fn compare(old: &Rule, new: &Rule) -> Vec<Change> {
         begins_to_release((old, meaning(old, status)), (new, meaning(new, status)))
     });
     changes.extend(status_change(old, new, "release_statuses", statuses));
+    changes.extend(lost_doubt(old, new));
 
     if let Some((before, after)) = old.grpc_calls.as_ref().zip(new.grpc_calls.as_ref()) {
         let codes = (0..=16u16).filter(|&code| {
@@ -24,6 +26,32 @@ pub fn compare(old: &Rule, new: &Rule) -> Vec<Change> {
         changes.extend(status_change(old, new, "grpc_release_statuses", codes));
     }
     changes
+}
+
+/// A written list releases a 503 or 408 however late it comes, which the default list doesn't.
+fn lost_doubt(old: &Rule, new: &Rule) -> Option<Change> {
+    let is_lost = StatusRules::OF_TIMEOUT_HANDLERS.iter().any(|status| {
+        is_doubted(old, *status)
+            && new.statuses.is_release_written
+            && new.statuses.release.contains(status)
+    });
+
+    is_lost.then(|| {
+        Change::possible(
+            Kind::Policy,
+            "release_statuses",
+            format!(
+                "rule {}: the new release_statuses also releases the key after a slow 503 or 408, \
+                 so a retry after the answer of a timeout handler runs again",
+                old.name
+            ),
+            format!(
+                "remove release_statuses from rule {}, or leave 503 and 408 out of it \
+                 (docs/reference/guarantees.md#treat-503-and-408-as-failures)",
+                new.name
+            ),
+        )
+    })
 }
 
 fn meaning(rule: &Rule, status: u16) -> StatusMeaning {

@@ -10,8 +10,8 @@ use crate::report::Report;
 /// The client errors that the default `release_statuses` has. After each, a client sends the same
 /// request again: with other credentials, on another connection, or later.
 const TEMPORARY: [u16; 6] = [401, 407, 408, 421, 425, 429];
-/// The rest of the default `release_statuses`.
-const TEMPORARY_SERVER_ERRORS: [u16; 2] = [501, 503];
+/// The only server error that the default `release_statuses` releases without a condition.
+const NOT_IMPLEMENTED: u16 = 501;
 
 /// A `release_statuses` that leaves a temporary status to the class `4xx`.
 struct Mistake {
@@ -73,21 +73,18 @@ fn find(config: &Config) -> Vec<Mistake> {
     mistakes
 }
 
-/// Spells out the list that releases `pinned` too. A list that has none of the default's client
-/// errors was meant to add to the default, so it also gets its server errors back.
+/// Spells out the lists that release `pinned` too. A list that has none of the default's client
+/// errors was meant to add to the default, so it also gets 501 back.
 fn advice(statuses: &StatusRules, pinned: &[u16]) -> String {
-    let mut released = [statuses.release.as_slice(), pinned].concat();
-    if pinned == TEMPORARY {
-        let is_free = |status: &u16| !statuses.replay.contains(status);
-        released.extend(TEMPORARY_SERVER_ERRORS.into_iter().filter(is_free));
+    let mut added = pinned.to_vec();
+    if pinned == TEMPORARY && !statuses.replay.contains(&NOT_IMPLEMENTED) {
+        added.push(NOT_IMPLEMENTED);
     }
-    released.sort_unstable();
-    released.dedup();
 
     format!(
-        "write release_statuses: {released:?}. If your service can answer with one of these \
-         statuses after a request has taken effect, leave that status out, and list single \
-         statuses in replay_statuses in place of 4xx"
+        "write {}. A status that is in neither list blocks its key. Don't add one that your \
+         service can send after a request has taken effect, as a timeout handler does",
+        statuses.lists_that_release(&added)
     )
 }
 

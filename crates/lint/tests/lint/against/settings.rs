@@ -369,6 +369,7 @@ fn status_cases() -> Vec<Case> {
     const POLICY: &str = "warning changed-policy";
     let strict = json!({ "release_statuses": [401, 429] });
     let releasing_409 = json!({ "release_statuses": [401, 409, 429] });
+    let copied = json!({ "release_statuses": [401, 407, 408, 421, 425, 429, 501, 503] });
     let keeping_307 = json!({ "replay_statuses": ["2xx", 307] });
     let strict_grpc = json!({ "grpc": "protect", "grpc_release_statuses": ["UNAUTHENTICATED"] });
     let lax = json!({ "on_failure": "release" });
@@ -378,6 +379,8 @@ fn status_cases() -> Vec<Case> {
         (&strict, &json!({}), POLICY),
         (&json!({}), &strict, ""),
         (&strict, &releasing_409, POLICY),
+        (&json!({}), &copied, POLICY),
+        (&copied, &json!({}), ""),
         (&keeping_307, &json!({}), POLICY),
         (&strict_grpc, &json!({ "grpc": "protect" }), POLICY),
         (&lax, &lax_with_4xx, POLICY),
