@@ -3,11 +3,14 @@
 //! A request that reaches a service which is not ready may be blocked for good. So a harmless probe
 //! goes first, then one request at a time, and the others follow as responses complete. Only a
 //! request that was never sent begins an outage, so that no caller can make other callers wait.
+//!
+//! Where a probe can't be sent or may do harm, one waiting request stands in for it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::broken_probes::BrokenProbes;
 use crate::clock::Timestamp;
 use crate::response::outage::{Cause, ProbeResult};
 
@@ -35,6 +38,7 @@ const QUEUEING_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub struct Outages {
     by_cluster: BTreeMap<Vec<u8>, Outage>,
+    broken_probes: BrokenProbes,
 }
 
 /// A request's place among those that wait for one cluster. Dropping it gives the place up.
@@ -71,9 +75,13 @@ struct Outage {
     last_waiter: Timestamp,
     next: Next,
     is_paused: bool,
-    /// The failed probes since the last answer.
+    /// The failed probes and stand-ins since the last answer.
     failed_probes: u32,
-    is_probe_answered: bool,
+    /// Whether the latest probe was answered, or its stand-in has not come back unsent.
+    may_be_up: bool,
+    /// Whether the latest try went in place of a probe.
+    has_stand_in: bool,
+    last_probe: Timestamp,
     last_try: Timestamp,
     try_interval: Duration,
     reconnects_left: u8,
@@ -123,10 +131,16 @@ impl Outages {
     }
 
     pub(super) fn take_turn(&mut self, cluster: &[u8], place: &Place, now: Timestamp) -> Turn {
-        match self.by_cluster.get_mut(cluster) {
-            Some(outage) => outage.take_turn(place, now),
-            None => Turn::Try,
+        let Some(outage) = self.by_cluster.get_mut(cluster) else {
+            return Turn::Try;
+        };
+
+        let turn = outage.take_turn(place, now);
+        if matches!(turn, Turn::Probe { .. }) && self.broken_probes.is_suspended(cluster, now) {
+            outage.on_probe_result(ProbeResult::NotSent, now);
+            return outage.take_turn(place, now);
         }
+        turn
     }
 
     /// Lets another request go in place of one that has not needed its turn.
@@ -137,9 +151,13 @@ impl Outages {
     }
 
     pub fn on_probe_result(&mut self, cluster: &[u8], result: ProbeResult, now: Timestamp) {
-        if let Some(outage) = self.by_cluster.get_mut(cluster)
-            && outage.next == Next::ProbeResult
-        {
+        let Some(outage) = self.by_cluster.get_mut(cluster) else {
+            return;
+        };
+
+        self.broken_probes
+            .note(cluster, result, outage.last_probe, now);
+        if outage.next == Next::ProbeResult {
             outage.on_probe_result(result, now);
         }
     }
@@ -160,6 +178,10 @@ impl Outages {
     /// Notes that a request which had waited has failed at the service.
     pub(super) fn on_failed_try(&mut self, cluster: &[u8], now: Timestamp) {
         if let Some(outage) = self.by_cluster.get_mut(cluster) {
+            // The service fails without probes too, so they are not the cause.
+            if outage.has_stand_in {
+                self.broken_probes.forget(cluster);
+            }
             outage.on_failed_try(now);
         }
     }
@@ -175,7 +197,9 @@ impl Outage {
             next: Next::Probe(now.after(FIRST_PROBE_DELAY)),
             is_paused: false,
             failed_probes: 0,
-            is_probe_answered: false,
+            may_be_up: false,
+            has_stand_in: false,
+            last_probe: now,
             last_try: now,
             try_interval: MIN_TRY_INTERVAL,
             reconnects_left: 0,
@@ -227,6 +251,7 @@ impl Outage {
 
         match self.next {
             Next::Probe(due) if now >= due => {
+                self.last_probe = now;
                 self.next = Next::ProbeResult;
                 Turn::Probe {
                     authority: self.authority.clone(),
@@ -255,7 +280,7 @@ impl Outage {
 
         queued >= queueing_since
             && !self.is_queueing(now)
-            && (self.is_probe_answered || self.is_paused)
+            && (self.may_be_up || self.is_paused)
             && self.try_interval == MIN_TRY_INTERVAL
     }
 
@@ -263,8 +288,9 @@ impl Outage {
         let was_paused = std::mem::replace(&mut self.is_paused, unsent.cause.is_pause());
         self.cause = unsent.cause;
         unsent.authority.clone_into(&mut self.authority);
-        self.is_probe_answered = false;
+        self.may_be_up = false;
         self.last_try = now;
+        let was_stand_in = unsent.has_waited && std::mem::take(&mut self.has_stand_in);
 
         if self.is_paused {
             // A probe would pass the pause, so only a request can find out that it has ended.
@@ -275,6 +301,8 @@ impl Outage {
             }
         } else if was_paused {
             self.next = Next::Probe(now.after(FIRST_PROBE_DELAY));
+        } else if was_stand_in {
+            self.on_failed_probe(now);
         } else if unsent.has_waited && self.reconnects_left > 0 {
             self.reconnects_left -= 1;
             self.next = Next::Try(now.after(RECONNECT_DELAY));
@@ -282,28 +310,31 @@ impl Outage {
     }
 
     fn on_probe_result(&mut self, result: ProbeResult, now: Timestamp) {
-        self.is_probe_answered = result != ProbeResult::Failed;
-        self.reconnects_left = if result == ProbeResult::Answered {
-            RECONNECTS
+        self.may_be_up = matches!(result, ProbeResult::Answered | ProbeResult::NotSent);
+        self.has_stand_in = result == ProbeResult::NotSent;
+        self.reconnects_left = 0;
+
+        match result {
+            ProbeResult::Answered => self.on_answered_probe(now),
+            ProbeResult::Failed | ProbeResult::Broken => self.on_failed_probe(now),
+            ProbeResult::NotSent => self.next = Next::Try(now),
+        }
+    }
+
+    fn on_answered_probe(&mut self, now: Timestamp) {
+        let has_just_started = std::mem::take(&mut self.failed_probes) > 0;
+        let due = if has_just_started {
+            now.after(WARM_UP)
         } else {
-            0
+            now
         };
 
-        if self.is_probe_answered {
-            let has_just_started = std::mem::take(&mut self.failed_probes) > 0;
-            let due = if has_just_started {
-                now.after(WARM_UP)
-            } else {
-                now
-            };
-            self.next = Next::Try(due);
-            return;
-        }
+        self.next = Next::Try(due);
+        self.reconnects_left = RECONNECTS;
+    }
 
-        self.failed_probes = self.failed_probes.saturating_add(1);
-        if self.failed_probes >= FAILED_PROBES_TO_QUEUE {
-            self.queueing_since = Some(now);
-        }
+    fn on_failed_probe(&mut self, now: Timestamp) {
+        self.count_failed_probe(now);
 
         self.next = if now.since(self.last_try) >= MAX_TIME_WITHOUT_TRY {
             Next::Try(now)
@@ -314,6 +345,13 @@ impl Outage {
         };
     }
 
+    fn count_failed_probe(&mut self, now: Timestamp) {
+        self.failed_probes = self.failed_probes.saturating_add(1);
+        if self.failed_probes >= FAILED_PROBES_TO_QUEUE {
+            self.queueing_since = Some(now);
+        }
+    }
+
     fn release(&mut self, requests: usize) {
         self.released = (self.released + requests).min(self.waiters());
     }
@@ -321,6 +359,7 @@ impl Outage {
     fn on_success(&mut self, now: Timestamp) {
         self.release(RELEASED_PER_RESPONSE);
         self.queueing_since = None;
+        self.has_stand_in = false;
         self.failed_probes = 0;
         self.reconnects_left = 0;
         self.try_interval = MIN_TRY_INTERVAL;
@@ -331,6 +370,10 @@ impl Outage {
     }
 
     fn on_failed_try(&mut self, now: Timestamp) {
+        if std::mem::take(&mut self.has_stand_in) {
+            self.count_failed_probe(now);
+        }
+
         self.is_paused = false;
         self.reconnects_left = 0;
         self.try_interval = self.try_interval.saturating_mul(2).min(MAX_TRY_INTERVAL);

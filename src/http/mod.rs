@@ -8,5 +8,6 @@ pub mod name_set;
 pub(crate) mod parameters;
 pub(crate) mod path;
 pub mod portable;
+pub mod probe_mark;
 pub mod protocol;
 pub mod retry_guard;

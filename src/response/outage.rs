@@ -6,7 +6,7 @@
 
 use super::code_details::EARLY_RESET;
 use super::grpc_status::message_of;
-use super::intermediary::MAX_ERROR_PREFIX_BYTES;
+use super::intermediary::{MAX_ERROR_PREFIX_BYTES, is_intermediary_failure};
 use super::source::text_in_braces;
 use crate::http::header_names::{DETAILS_HEADER, PAUSED_HEADER};
 use crate::http::headers::HeaderBlock;
@@ -50,8 +50,10 @@ pub enum Cause {
 pub enum ProbeResult {
     Answered,
     Failed,
-    /// Envoy has no host for it, as in an `ORIGINAL_DST` cluster, so only a request can find out
-    /// more.
+    /// The service has accepted the connection, and closed it without a whole response.
+    Broken,
+    /// Its cluster is marked, or Envoy has no host for it, as in an `ORIGINAL_DST` cluster. Only a
+    /// request can find out more.
     NotSent,
 }
 
@@ -107,11 +109,16 @@ impl Cause {
 }
 
 impl ProbeResult {
-    /// Judges the status of a probe's response, which Envoy makes itself after a failed connection,
-    /// a reset or a timeout. `None` means that the response broke off.
-    pub const fn from_status(status: Option<u64>) -> Self {
+    /// The size of the largest body that is worth reading.
+    pub const MAX_BODY_BYTES: usize = 1024;
+
+    /// Judges a probe's response, which Envoy makes itself after a failed connection, a reset or a
+    /// timeout. Without a status, the response has broken off.
+    pub fn from_response(status: Option<u64>, body: &[u8]) -> Self {
         match status {
-            Some(502..=504) | None => Self::Failed,
+            None => Self::Broken,
+            Some(503) if is_intermediary_failure(body) => Self::Broken,
+            Some(502..=504) => Self::Failed,
             Some(_) => Self::Answered,
         }
     }

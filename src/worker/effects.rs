@@ -6,6 +6,7 @@ use std::rc::Rc;
 use super::ExchangeId;
 use super::executions::HeldRequest;
 use super::host::{HeaderMap, Host, HostError, StreamId};
+use super::probes::may_probe;
 use super::services::Services;
 use super::staged_reply::StagedReply;
 use super::store::Backend;
@@ -146,7 +147,14 @@ impl<H: Host> Io for Effects<'_, H> {
                 self.sent = self.sent.saturating_add(1);
                 self.services.host.wake();
             }
-            Effect::Probe { cluster, authority } => self.services.probes.submit(cluster, authority),
+            Effect::Probe { cluster, authority } => {
+                let Services { probes, host, .. } = &mut *self.services;
+                if self.stream.is_some_and(|stream| may_probe(host, stream)) {
+                    probes.submit(cluster, authority);
+                } else {
+                    probes.skip(cluster);
+                }
+            }
             Effect::Outbox { claim, write, .. } if self.is_needless_release(&claim, &write) => {}
             Effect::Outbox { claim, write, rule } => {
                 self.defer_write(claim, write, &rule);

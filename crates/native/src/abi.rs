@@ -110,6 +110,7 @@ pub const STOP_ALL_AND_WATERMARK: u32 = 4;
 /// `envoy_dynamic_module_type_metadata_source`.
 pub const DYNAMIC_METADATA: u32 = 0;
 pub const ROUTE_METADATA: u32 = 1;
+pub const CLUSTER_METADATA: u32 = 2;
 
 /// `envoy_dynamic_module_type_filter_state_life_span`, which outlives an internal redirect, and
 /// `…_stream_sharing`.

@@ -14,7 +14,16 @@ use super::detached::{Kind, detached_plugin, with_direct_rule};
 
 const CONNECT_FAILURES: &str = "cluster.origin.upstream_cx_connect_fail";
 /// Envoy adds the last two. The address in `x-forwarded-for` is its own.
-const PROBE_HEADERS: [&str; 4] = ["host", "user-agent", "content-length", "x-forwarded-for"];
+const PROBE_HEADERS: [&str; 8] = [
+    "host",
+    "user-agent",
+    "accept",
+    "origin",
+    "access-control-request-method",
+    "access-control-request-headers",
+    "content-length",
+    "x-forwarded-for",
+];
 
 fn plugin() -> Value {
     plugin_waiting("4m")
@@ -54,7 +63,7 @@ async fn assert_paid_once(envoy: &Envoy, service: &FakeService, payment: &Reques
 }
 
 /// After failed probes, the tries would be five seconds apart.
-async fn assert_probes_count_as_answers(envoy: &Envoy) {
+async fn assert_tries_replace_probes(envoy: &Envoy) {
     const TRIES: &str = "cluster.idempotency-execute.upstream_rq_total";
 
     envoy.wait_stat(TRIES, 1, PATIENCE).await;
@@ -255,6 +264,7 @@ mod also_native {
                 .apply_to(new_payment("/pay?card=1").1)
                 .header("authorization", "Bearer secret")
                 .header("cookie", "cart=1")
+                .header("origin", "https://checkout.test")
                 .header("x-forwarded-for", "203.0.113.7")
                 .header("user-agent", "checkout");
 
@@ -267,6 +277,8 @@ mod also_native {
             assert_eq!((&*probe.method, &*probe.path), ("OPTIONS", "/"));
             assert_eq!(probe.authority, paid.authority);
             assert_eq!(probe.header("user-agent"), Some("envoy-idempotency-probe"));
+            let origin = format!("https://{}", paid.authority);
+            assert_eq!(probe.header("origin"), Some(&*origin));
             assert_eq!(probe.body, b"");
             assert!(
                 !probe
@@ -280,6 +292,49 @@ mod also_native {
             }
         }))
         .await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_marked_cluster_gets_no_probe() {
+        all_at_once(Kind::BOTH.map(async |kind| {
+            let port = Port::new();
+            let mark = json!({"filter_metadata": {"idempotency_probe": {"skip": true}}});
+            let builder = builder_for(port.addr()).cluster_patch(json!({"metadata": mark}));
+            let envoy = builder.start().await;
+            let payment = kind.apply_to(new_payment("/pay").1);
+
+            let pending = begin_waiting(&envoy, Protocol::Http1, &payment).await;
+            let service = FakeService::serve(port.listen());
+
+            assert_paid_once(&envoy, &service, &payment, pending).await;
+            assert_eq!(service.requests().len(), 1);
+        }))
+        .await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn payments_go_in_place_of_probes_that_keep_breaking() {
+        let port = Port::new();
+        let envoy = builder_for(port.addr()).start().await;
+        let payments = [(); 3].map(|()| new_payment("/pay").1);
+        let mut waiting = Vec::new();
+        for payment in &payments {
+            waiting.push(begin(&envoy, Protocol::Http1, payment).await);
+        }
+        envoy.wait_metric("waiting_for_service", 3, PATIENCE).await;
+
+        let service = FakeService::serve(port.listen());
+        service.respond("/", Reply::hang_up());
+        // No response lets the others go, so each payment needs a turn of its own.
+        let barrier = service.hold("/pay");
+        barrier.wait_arrived(3, PATIENCE).await;
+        barrier.open();
+
+        // On a busy machine, the breaks come late, and it takes four.
+        assert!((2..=4).contains(&probes(&service).len()));
+        for (payment, pending) in payments.iter().zip(waiting) {
+            assert_paid_once(&envoy, &service, payment, pending).await;
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -325,7 +380,7 @@ mod also_native {
         let (_, payment) = new_payment("/pay");
 
         let pending = begin(&envoy, Protocol::Http1, &payment).await;
-        assert_probes_count_as_answers(&envoy).await;
+        assert_tries_replace_probes(&envoy).await;
         set_hosts(&[service.addr()]);
 
         assert_paid_once(&envoy, &service, &payment, pending).await;
@@ -351,7 +406,7 @@ mod also_native {
         let payment = payment.header("x-target", port.addr().to_string());
 
         let pending = begin(&envoy, Protocol::Http1, &payment).await;
-        assert_probes_count_as_answers(&envoy).await;
+        assert_tries_replace_probes(&envoy).await;
         let service = FakeService::serve(port.listen());
 
         assert_paid_once(&envoy, &service, &payment, pending).await;

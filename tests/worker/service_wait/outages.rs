@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use testkit::configuration::timeouts::Timeouts;
 
-use super::shop::{Arrival, Outage, Reaction, Shop, Tally};
+use super::shop::{Arrival, Cluster, Outage, Reaction, Shop, Tally, WORKERS};
 use crate::detached::{KINDS, Kind};
 
 /// Each seed gives the orders other times, workers and clusters.
@@ -15,6 +15,7 @@ const PAYMENT_MILLIS: u64 = 50;
 const PROBE_MILLIS: u64 = 10;
 /// When the service is down before a start that doesn't go well.
 const DOWN: Range<u64> = 2000..8000;
+const RESTART: Range<u64> = 2000..5000;
 
 /// The sums over all seeds.
 struct Comparison {
@@ -25,6 +26,7 @@ struct Comparison {
 /// Forty orders in twenty seconds.
 fn outage(service: fn(&Arrival) -> Reaction) -> Outage {
     Outage {
+        cluster: Cluster::Plain,
         orders: 40,
         order_interval_millis: 500,
         canary_odds: None,
@@ -117,6 +119,38 @@ fn failing_start(arrival: &Arrival, status: u16, millis: u64) -> Reaction {
     }
 }
 
+/// Node restarts once, and is started again after each crash.
+fn fragile_node(arrival: &Arrival, is_fatal: bool) -> Reaction {
+    const START_MILLIS: u64 = 700;
+
+    let since_crash = arrival.millis_since_crash;
+    if RESTART.contains(&arrival.millis) || since_crash.is_some_and(|millis| millis < START_MILLIS)
+    {
+        Reaction::Refuse
+    } else if is_fatal {
+        Reaction::Crash
+    } else {
+        healthy(arrival)
+    }
+}
+
+fn slow_restart(arrival: &Arrival) -> Reaction {
+    if RESTART.contains(&arrival.millis) {
+        Reaction::Refuse
+    } else if arrival.is_probe {
+        healthy(arrival)
+    } else {
+        Reaction::RespondAt(arrival.millis + 12_000, 201)
+    }
+}
+
+fn dead_instance(arrival: &Arrival) -> Reaction {
+    match arrival.number % 2 {
+        0 => Reaction::Refuse,
+        _ => healthy(arrival),
+    }
+}
+
 #[test]
 fn gunicorn_restarts_twice() {
     let restarts = outage(|arrival| match arrival.millis % 10_000 {
@@ -138,6 +172,13 @@ fn gunicorn_opens_its_port_and_crashes_three_times() {
     for sums in compare(&outage(|arrival| crash_loop(arrival, 2000, 3))) {
         assert!(sums.with_wait.blocked < sums.without_wait.blocked);
         assert_eq!(sums.with_wait.blocked_after_wait, 0);
+    }
+}
+
+#[test]
+fn gunicorn_opens_its_port_and_crashes_six_times() {
+    for sums in compare(&outage(|arrival| crash_loop(arrival, 2000, 6))) {
+        assert!(5 * sums.with_wait.blocked < sums.without_wait.blocked);
     }
 }
 
@@ -176,12 +217,7 @@ fn the_service_answers_503_for_a_second_after_its_start() {
 
 #[test]
 fn one_of_two_instances_is_dead() {
-    let dead_instance = outage(|arrival| match arrival.number % 2 {
-        0 => Reaction::Refuse,
-        _ => healthy(arrival),
-    });
-
-    for sums in compare(&dead_instance) {
+    for sums in compare(&outage(dead_instance)) {
         assert_wait_pays_all(&sums);
     }
 }
@@ -249,14 +285,26 @@ fn a_service_that_resets_probes_restarts() {
 }
 
 #[test]
-fn a_service_whose_payments_take_twelve_seconds_restarts() {
-    let restart = outage(|arrival| match arrival.millis {
-        2000..5000 => Reaction::Refuse,
-        _ if arrival.is_probe => healthy(arrival),
-        _ => Reaction::RespondAt(arrival.millis + 12_000, 201),
-    });
+fn node_throws_at_an_options_without_origin() {
+    let node = outage(|arrival| fragile_node(arrival, arrival.is_probe && !arrival.is_preflight));
 
-    for sums in compare(&restart) {
+    for sums in compare(&node) {
+        assert_wait_pays_all(&sums);
+        assert_eq!(sums.with_wait.crashes, 0);
+    }
+}
+
+#[test]
+fn node_throws_at_any_options() {
+    for sums in compare(&outage(|arrival| fragile_node(arrival, arrival.is_probe))) {
+        assert!(sums.without_wait.paid < sums.with_wait.paid);
+        assert!(sums.with_wait.crashes <= 2 * WORKERS * SEEDS.count());
+    }
+}
+
+#[test]
+fn a_service_whose_payments_take_twelve_seconds_restarts() {
+    for sums in compare(&outage(slow_restart)) {
         assert_eq!(sums.with_wait.blocked, 0);
     }
 }
@@ -276,4 +324,61 @@ fn payments_are_paused_under_load() {
     };
 
     assert_wait_pays_all(&compare_for(Kind::Listener, &pause));
+}
+
+/// The rows of the clusters that get no probe.
+mod without_probes {
+    use super::*;
+
+    /// Asserts that the service has seen no probe, which might run its handler.
+    fn compare(service: fn(&Arrival) -> Reaction) -> Vec<Comparison> {
+        let mut all = Vec::new();
+        for cluster in [Cluster::Marked, Cluster::OriginalDst] {
+            println!("{cluster:?}");
+            all.extend(super::compare(&Outage {
+                cluster,
+                ..outage(service)
+            }));
+        }
+
+        for sums in &all {
+            assert_eq!(sums.with_wait.probes, 0);
+        }
+        all
+    }
+
+    #[test]
+    fn the_service_restarts() {
+        for sums in compare(|arrival| fragile_node(arrival, false)) {
+            assert_wait_pays_all(&sums);
+        }
+    }
+
+    #[test]
+    fn a_service_whose_payments_take_twelve_seconds_restarts() {
+        for sums in compare(slow_restart) {
+            assert_wait_pays_all(&sums);
+        }
+    }
+
+    #[test]
+    fn one_of_two_instances_is_dead() {
+        for sums in compare(dead_instance) {
+            assert_wait_pays_all(&sums);
+        }
+    }
+
+    #[test]
+    fn gunicorn_opens_its_port_and_crashes_three_times() {
+        for sums in compare(|arrival| crash_loop(arrival, 2000, 3)) {
+            assert!(3 * sums.with_wait.blocked < 2 * sums.without_wait.blocked);
+        }
+    }
+
+    #[test]
+    fn the_service_answers_500_for_three_seconds_after_its_start() {
+        for sums in compare(|arrival| failing_start(arrival, 500, 3000)) {
+            assert!(2 * sums.with_wait.blocked < sums.without_wait.blocked);
+        }
+    }
 }

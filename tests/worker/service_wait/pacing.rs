@@ -1,12 +1,13 @@
 //! When the probes and the tries of waiting requests are sent.
 
 use idempotency::http::header_names::PAUSED_HEADER;
+use idempotency::http::probe_mark;
 use idempotency::metrics::Counter;
-use idempotency::worker::host::{CalloutError, StreamId};
+use idempotency::worker::host::StreamId;
 use serde_json::json;
 use simulation::proxy::{Answer, Call, Memory, Proxy, Request};
 
-use super::{REFUSED_TEXT, TICK, answer_probes, keep_service_down, refuse_connections};
+use super::{REFUSED_TEXT, RESET_TEXT, TICK, answer_probes, keep_service_down, refuse_connections};
 use crate::SECOND;
 use crate::detached::{ATTEMPTS, DETAILS, Executions, KINDS, Kind};
 
@@ -85,6 +86,15 @@ fn bad_gateway(proxy: &mut Proxy) {
     end_latest_callout(proxy, &[(":status", "502")]);
 }
 
+fn reset(proxy: &mut Proxy) {
+    proxy.answer_callout(&[(":status", "503")], RESET_TEXT);
+}
+
+fn reset_late(proxy: &mut Proxy) {
+    proxy.pass(SECOND / 2);
+    reset(proxy);
+}
+
 fn hang(_: &mut Proxy) {}
 
 fn fail(proxy: &mut Proxy) {
@@ -102,7 +112,7 @@ fn pause(proxy: &mut Proxy) {
 }
 
 #[test]
-fn a_probe_goes_to_the_cluster_and_has_nothing_of_a_client_but_its_authority() {
+fn a_probe_is_a_preflight_to_the_cluster_and_has_nothing_of_a_client_but_its_authority() {
     let mut proxy = with_waiting(3);
     proxy.pass(SECOND);
 
@@ -110,11 +120,15 @@ fn a_probe_goes_to_the_cluster_and_has_nothing_of_a_client_but_its_authority() {
         panic!("not one probe");
     };
     let lines: Vec<_> = probe.lines.iter().collect();
-    let expected: [(&[u8], &[u8]); 4] = [
+    let expected: [(&[u8], &[u8]); 8] = [
         (b":method", b"OPTIONS"),
         (b":path", b"/"),
         (b":authority", b"api.test"),
         (b"user-agent", b"envoy-idempotency-probe"),
+        (b"accept", b"*/*"),
+        (b"origin", b"https://api.test"),
+        (b"access-control-request-method", b"POST"),
+        (b"access-control-request-headers", b"content-type"),
     ];
     assert_eq!(lines, expected);
     assert_eq!((probe.cluster.as_str(), probe.body.len()), ("service", 0));
@@ -244,15 +258,75 @@ fn a_pause_gets_one_try_a_second_and_no_probe() {
 }
 
 #[test]
-fn a_probe_that_envoy_cannot_send_counts_as_an_answer() {
+fn one_request_goes_in_place_of_each_probe_that_envoy_cannot_send() {
+    let mut proxy = with_waiting(10);
+    proxy.host().has_no_host_for_probes = true;
+
+    let sent = watch(&mut proxy, 6, answer, refuse_connections);
+
+    assert_eq!(sent.tries, [525, 1550, 3575, 5600]);
+    let runs = proxy.runs();
+    proxy.post("queued", "b");
+    assert_eq!(proxy.runs(), runs);
+}
+
+#[test]
+fn a_cluster_gets_no_probe_if_its_mark_is_true_or_unreadable() {
+    for (mark, is_readable, probes) in [(1, true, 0), (0, true, 1), (0, false, 0)] {
+        let mut proxy = patient_proxy(Kind::Listener, 1024);
+        proxy.send(&Request::post("k", "b").attribute(&probe_mark::ATTRIBUTE.join("/"), [mark]));
+        refuse_connections(&mut proxy);
+        if !is_readable {
+            proxy.host().refused = vec![Call::Attribute];
+        }
+
+        let sent = watch(&mut proxy, 1, answer, hang);
+
+        assert_eq!((sent.probes.len(), sent.tries.len()), (probes, 1));
+    }
+}
+
+#[test]
+fn requests_go_in_place_of_probes_after_two_prompt_breaks_or_four_late_ones() {
+    let services: [(Service, usize); 2] = [(reset, 2), (reset_late, 4)];
+
+    for (service, probes) in services {
+        let mut proxy = with_waiting(10);
+
+        let sent = watch(&mut proxy, 18, service, refuse_connections);
+
+        assert_eq!(sent.probes.len(), probes);
+        assert!(sent.tries.len() >= 4, "{sent:?}");
+    }
+}
+
+#[test]
+fn probes_resume_when_a_request_fails_in_their_place() {
+    let mut proxy = with_waiting(10);
+
+    let sent = watch(&mut proxy, 6, reset, fail);
+
+    assert_eq!(
+        (sent.probes, sent.tries),
+        (vec![500, 1500, 5500], vec![3500])
+    );
+}
+
+#[test]
+fn broken_probes_stay_suspended_in_the_outages_of_the_next_minute() {
+    let pay: Service = |proxy| proxy.finish_execution("201", "paid");
     let mut proxy = with_waiting(1);
-    proxy.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
-    proxy.pass(SECOND / 2);
-    proxy.host().refused.clear();
+    watch(&mut proxy, 4, reset, pay);
 
-    proxy.pass(TICK);
+    for (key, probes) in [("soon", 0), ("later", 1)] {
+        proxy.pass(40 * SECOND);
+        proxy.post(key, "b");
+        refuse_connections(&mut proxy);
 
-    assert_eq!(proxy.runs(), 2);
+        let sent = watch(&mut proxy, 1, answer, pay);
+
+        assert_eq!((sent.probes.len(), sent.tries.len()), (probes, 1));
+    }
 }
 
 #[test]

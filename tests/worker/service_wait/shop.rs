@@ -5,6 +5,7 @@ use std::ops::AddAssign;
 use std::time::Duration;
 
 use idempotency::http::header_names::{PAUSED_HEADER, ROUTE_CLUSTER_HEADER, ROUTE_ID_HEADER};
+use idempotency::http::probe_mark;
 use idempotency::worker::host::{CalloutId, StreamId};
 use serde_json::json;
 use simulation::Rng;
@@ -13,14 +14,16 @@ use simulation::proxy::{Answer, Callout, Memory, Proxy, Request};
 use super::{REFUSED, REFUSED_TEXT, RESET, RESET_TEXT};
 use crate::detached::{ATTEMPTS, DETAILS, Kind, SERVICE_TIME};
 
-const WORKERS: usize = 2;
+pub const WORKERS: usize = 2;
 const STEP_MILLIS: u64 = 10;
 /// A client retries after these delays, but only this soon after it has begun its order.
 const RETRY_DELAYS_MILLIS: [u64; 2] = [500, 900];
 const PATIENCE_MILLIS: u64 = 2000;
 
 /// The orders, and what the service does with them.
+#[derive(Clone, Copy)]
 pub struct Outage {
+    pub cluster: Cluster,
     pub orders: u64,
     pub order_interval_millis: u64,
     /// One in this many requests is routed to the cluster `canary`.
@@ -28,10 +31,23 @@ pub struct Outage {
     pub service: fn(&Arrival) -> Reaction,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cluster {
+    Plain,
+    /// It has the mark that forbids probes.
+    Marked,
+    /// Envoy has no host for a probe.
+    OriginalDst,
+}
+
 /// A request that Envoy tries to send to the service.
 pub struct Arrival {
     pub millis: u64,
+    /// The time since the latest [`Reaction::Crash`].
+    pub millis_since_crash: Option<u64>,
     pub is_probe: bool,
+    /// Whether it has the headers of a browser's preflight.
+    pub is_preflight: bool,
     pub is_for_canary: bool,
     /// Whether it is from the second of the two callers.
     pub is_from_bob: bool,
@@ -45,6 +61,8 @@ pub enum Reaction {
     Pause,
     /// The request is dropped from the listen queue at this time.
     ResetAt(u64),
+    /// The request kills the service, which resets all that are running.
+    Crash,
     /// The service sends this status at this time. Only 201 means that it has charged.
     RespondAt(u64, u16),
 }
@@ -59,6 +77,9 @@ pub struct Tally {
     /// Those of the blocked that the filter had sent after a wait.
     pub blocked_after_wait: usize,
     pub ran_twice: usize,
+    pub crashes: usize,
+    /// The probes that got a connection.
+    pub probes: usize,
 }
 
 struct Order {
@@ -83,8 +104,8 @@ enum Client {
 struct Worker {
     proxy: Proxy,
     arrivals: usize,
-    /// The answer to each running callout, and its time.
-    answers: BTreeMap<CalloutId, (u64, Answer)>,
+    /// The reaction to each running callout.
+    reactions: BTreeMap<CalloutId, Reaction>,
 }
 
 pub struct Shop<'a> {
@@ -94,6 +115,8 @@ pub struct Shop<'a> {
     orders: Vec<Order>,
     rng: Rng,
     millis: u64,
+    latest_crash: Option<u64>,
+    tally: Tally,
 }
 
 impl<'a> Shop<'a> {
@@ -104,13 +127,16 @@ impl<'a> Shop<'a> {
         settings["rules"][0]["execute_timeout"] = json!("2m");
 
         let memory = Memory::default();
-        let workers = (0..WORKERS)
-            .map(|_| Worker {
-                proxy: Proxy::new(&memory, &settings),
+        let mut workers = Vec::new();
+        for _ in 0..WORKERS {
+            let mut proxy = Proxy::new(&memory, &settings);
+            proxy.host().has_no_host_for_probes = outage.cluster == Cluster::OriginalDst;
+            workers.push(Worker {
+                proxy,
                 arrivals: 0,
-                answers: BTreeMap::new(),
-            })
-            .collect();
+                reactions: BTreeMap::new(),
+            });
+        }
 
         let mut rng = Rng::new(seed);
         let mut orders = Vec::new();
@@ -133,6 +159,8 @@ impl<'a> Shop<'a> {
             orders,
             rng,
             millis: 0,
+            latest_crash: None,
+            tally: Tally::default(),
         }
     }
 
@@ -181,10 +209,13 @@ impl<'a> Shop<'a> {
     }
 
     /// Draws the cluster of a pinned route, as Envoy does for each request.
-    fn route(&mut self, request: Request) -> Request {
+    fn route(&mut self, mut request: Request) -> Request {
         let odds = self.outage.canary_odds;
         let is_for_canary = odds.is_some_and(|odds| self.rng.one_in(odds));
         let cluster = if is_for_canary { "canary" } else { "service" };
+        if self.outage.cluster == Cluster::Marked {
+            request = request.attribute(&probe_mark::ATTRIBUTE.join("/"), [1]);
+        }
 
         request
             .attribute("xds/cluster_name", cluster)
@@ -194,48 +225,75 @@ impl<'a> Shop<'a> {
 
     fn act_as_service(&mut self, index: usize) {
         for callout in self.workers[index].proxy.host().callouts.clone() {
-            if !self.workers[index].answers.contains_key(&callout.id) {
-                let answer = self.react(index, &callout);
-                self.workers[index].answers.insert(callout.id, answer);
+            if !self.workers[index].reactions.contains_key(&callout.id) {
+                let reaction = self.react(index, &callout);
+                self.workers[index].reactions.insert(callout.id, reaction);
             }
 
-            let Worker { proxy, answers, .. } = &mut self.workers[index];
-            if answers[&callout.id].0 <= self.millis {
-                let (_, answer) = answers.remove(&callout.id).unwrap();
-                proxy.end_callout(callout.id, Some(answer));
+            let reaction = self.workers[index].reactions[&callout.id];
+            if reaction.is_due(self.millis) {
+                self.finish(index, &callout, reaction);
             }
         }
     }
 
-    /// Lets the service see a callout. Returns its answer, with the time at which that is due.
-    fn react(&mut self, worker: usize, callout: &Callout) -> (u64, Answer) {
+    fn finish(&mut self, worker: usize, callout: &Callout, reaction: Reaction) {
+        if let Some(number) = order_of(callout) {
+            self.orders[number].charges +=
+                usize::from(matches!(reaction, Reaction::RespondAt(_, 201)));
+        }
+
+        let worker = &mut self.workers[worker];
+        worker.reactions.remove(&callout.id);
+        let answer = answer(reaction, callout);
+        worker.proxy.end_callout(callout.id, Some(answer));
+    }
+
+    fn crash(&mut self) {
+        self.tally.crashes += 1;
+        self.latest_crash = Some(self.millis);
+
+        for worker in &mut self.workers {
+            for reaction in worker.reactions.values_mut() {
+                *reaction = Reaction::ResetAt(self.millis);
+            }
+        }
+    }
+
+    /// Lets the service see a callout.
+    fn react(&mut self, worker: usize, callout: &Callout) -> Reaction {
         self.workers[worker].arrivals += 1;
         let pinned_cluster = callout.lines.first(ROUTE_CLUSTER_HEADER);
         let reaction = (self.outage.service)(&Arrival {
             millis: self.millis,
+            millis_since_crash: self.latest_crash.map(|crash| self.millis - crash),
             is_probe: callout.is_probe(),
+            is_preflight: ["origin", "access-control-request-method"]
+                .iter()
+                .all(|name| callout.lines.first(name).is_some()),
             is_for_canary: callout.cluster == "canary" || pinned_cluster == Some(b"canary"),
             is_from_bob: callout.lines.first("x-account-id") == Some(b"bob"),
             number: self.workers[worker].arrivals,
         });
 
-        if let Some(number) = callout.lines.number("x-order") {
-            let order = &mut self.orders[usize::try_from(number).unwrap()];
-            order.charges += usize::from(matches!(reaction, Reaction::RespondAt(_, 201)));
+        if let Some(number) = order_of(callout) {
+            let order = &mut self.orders[number];
             order.has_waited =
                 matches!(order.client, Client::Waits { since, .. } if since < self.millis);
         }
 
-        let due = match reaction {
-            Reaction::Refuse | Reaction::Pause => self.millis,
-            Reaction::ResetAt(due) | Reaction::RespondAt(due, _) => due,
-        };
-        (due, answer(reaction, callout))
+        if callout.is_probe() && !matches!(reaction, Reaction::Refuse) {
+            self.tally.probes += 1;
+        }
+        if matches!(reaction, Reaction::Crash) {
+            self.crash();
+        }
+        reaction
     }
 
     /// Asks for each order once more, to learn whether it is blocked.
     fn tally(mut self) -> Tally {
-        let mut tally = Tally::default();
+        let mut tally = self.tally;
         let proxy = &mut self.workers[0].proxy;
 
         for (number, order) in self.orders.iter().enumerate() {
@@ -252,6 +310,15 @@ impl<'a> Shop<'a> {
             }
         }
         tally
+    }
+}
+
+impl Reaction {
+    const fn is_due(self, millis: u64) -> bool {
+        match self {
+            Self::Refuse | Self::Pause | Self::Crash => true,
+            Self::ResetAt(due) | Self::RespondAt(due, _) => due <= millis,
+        }
     }
 }
 
@@ -277,7 +344,13 @@ impl AddAssign for Tally {
         self.blocked += other.blocked;
         self.blocked_after_wait += other.blocked_after_wait;
         self.ran_twice += other.ran_twice;
+        self.crashes += other.crashes;
+        self.probes += other.probes;
     }
+}
+
+fn order_of(callout: &Callout) -> Option<usize> {
+    usize::try_from(callout.lines.number("x-order")?).ok()
 }
 
 fn payment(number: usize) -> Request {
@@ -293,7 +366,7 @@ fn answer(reaction: Reaction, callout: &Callout) -> Answer {
     let (status, details, body) = match reaction {
         Reaction::Refuse => (503, REFUSED, REFUSED_TEXT),
         Reaction::Pause => (503, "direct_response", "the service is restarting"),
-        Reaction::ResetAt(_) => (503, RESET, RESET_TEXT),
+        Reaction::ResetAt(_) | Reaction::Crash => (503, RESET, RESET_TEXT),
         Reaction::RespondAt(_, status) => (status, "via_upstream", ""),
     };
 
@@ -302,7 +375,7 @@ fn answer(reaction: Reaction, callout: &Callout) -> Answer {
     match reaction {
         Reaction::RespondAt(..) => lines.push((SERVICE_TIME, "3")),
         Reaction::Pause => lines.push((PAUSED_HEADER, "true")),
-        Reaction::Refuse | Reaction::ResetAt(_) => {}
+        Reaction::Refuse | Reaction::ResetAt(_) | Reaction::Crash => {}
     }
     if callout.cluster == "execute" {
         lines.extend([(DETAILS, details), (ATTEMPTS, "1")]);

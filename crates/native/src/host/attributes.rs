@@ -38,6 +38,9 @@ impl Envoy {
                 (!lines.is_empty()).then(|| lines.join(&b","[..]))
             }
             ["xds", "cluster_name"] => cluster_name(filter),
+            ["xds", "cluster_metadata", "filter_metadata", namespace, key] => {
+                metadata_bool(filter, abi::CLUSTER_METADATA, namespace, key)
+            }
             // The worker requests the whole value only to see whether it exists.
             ["xds", "route_metadata", "filter_metadata", _] => {
                 has_route_metadata(filter).then(Vec::new)
@@ -49,7 +52,7 @@ impl Envoy {
                 retry_guard::GUARDED,
             ),
             ["xds", "route_metadata", "filter_metadata", _, key] => match *key {
-                "off" | "false" => route_metadata_bool(filter, key),
+                "off" | "false" => metadata_bool(filter, abi::ROUTE_METADATA, ROUTE_NAMESPACE, key),
                 _ => metadata_string(filter, abi::ROUTE_METADATA, ROUTE_NAMESPACE, key),
             },
             _ => attribute_id(path).and_then(|attribute| string_attribute(filter, attribute)),
@@ -93,14 +96,13 @@ fn metadata_string(filter: Filter, source: u32, namespace: &str, key: &str) -> O
     })
 }
 
-fn route_metadata_bool(filter: Filter, key: &str) -> Option<Vec<u8>> {
-    let namespace = Buffer::from_bytes(ROUTE_NAMESPACE);
+fn metadata_bool(filter: Filter, source: u32, namespace: &str, key: &str) -> Option<Vec<u8>> {
+    let namespace = Buffer::from_bytes(namespace);
     let key = Buffer::from_bytes(key);
     let mut value = false;
     // SAFETY: the stream is open, and `value` is writable.
-    let is_there = unsafe {
-        abi::http_get_metadata_bool(filter, abi::ROUTE_METADATA, namespace, key, &mut value)
-    };
+    let is_there =
+        unsafe { abi::http_get_metadata_bool(filter, source, namespace, key, &mut value) };
     is_there.then(|| vec![u8::from(value)])
 }
 

@@ -64,8 +64,7 @@ impl FakeHost {
         }
 
         self.permit_callout()?;
-        self.callouts_sent += 1;
-        let id = CalloutId(self.callouts_sent);
+        let id = CalloutId(self.callouts_sent + 1);
         let until = self.now().after(timeout);
         let callout = Callout {
             id,
@@ -74,6 +73,11 @@ impl FakeHost {
             body: body.to_vec(),
             until,
         };
+        if self.has_no_host_for_probes && callout.is_probe() {
+            return Err(CalloutError::Unreachable);
+        }
+
+        self.callouts_sent += 1;
         self.probes_sent += u32::from(callout.is_probe());
         self.callouts.push(callout);
         Ok(id)

@@ -89,6 +89,8 @@ pub struct FakeHost {
     pub(super) arrived: Vec<u8>,
     pub(super) delivers: Option<PipeId>,
     pub refused: Vec<Call>,
+    /// Whether only requests find a host, and probes don't, as in an `ORIGINAL_DST` cluster.
+    pub has_no_host_for_probes: bool,
     /// The time of day at the zero of the monotonic clock, in seconds.
     pub unix_offset: u64,
     /// The number of stream reads.
