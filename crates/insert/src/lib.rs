@@ -14,10 +14,10 @@
 //!    `access_log` and `tracing` keep its requests in the user's logs and traces, and `pause` adds
 //!    the routes that hold them while the service restarts.
 //!
-//! `direction` then marks the listener for a drain, `resources` adds the listeners and clusters,
-//! and `admin` what is asked for the admin interface. Last, `validation` checks the result: an
-//! error there is a refusal, with the line of the user's file. `warnings` orders all that is no
-//! error.
+//! `direction` then marks the listener for a drain, and `waiting` the clusters that get no probe.
+//! `resources` adds the listeners and clusters, and `admin` what is asked for the admin interface.
+//! Last, `validation` checks the result: an error there is a refusal, with the line of the user's
+//! file. `warnings` orders all that is no error.
 //!
 //! The manifest, which is the result of the first reading, never changes, so its paths and indexes
 //! describe the file as the user wrote it.
@@ -54,6 +54,7 @@ mod source;
 mod survey;
 mod tracing;
 mod validation;
+mod waiting;
 mod warnings;
 
 use envoy_config::blocks::Store;
@@ -72,6 +73,7 @@ use self::notices::Notices;
 use self::pause::PausePlan;
 use self::protector::Protector;
 pub use self::survey::{Admin, Survey, TokenChain, TokenProvider};
+pub use self::waiting::find_total_ejections;
 use self::warnings::{Harm, Warnings};
 
 /// What to add, and where.
@@ -144,6 +146,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     };
     let executions = protector.protect(&managers, &mut document.root)?;
     direction::mark(&manifest, &managers, &mut document.root, &mut notices)?;
+    waiting::mark_clusters(inputs, &managers, &mut document.root, &mut notices)?;
     let store = insertion.store.as_ref();
     resources::add(
         &manifest,

@@ -1,4 +1,4 @@
-//! Writes into the metadata of a route.
+//! Writes into the metadata of a route or a cluster.
 
 use idempotency_manifest::edit::{EditError, Part};
 

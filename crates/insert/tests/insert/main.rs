@@ -21,3 +21,4 @@ mod spellings;
 mod target_changes;
 mod unreadable;
 mod user_keys;
+mod waiting;

@@ -90,7 +90,7 @@ const NOT_RESPELLED: [&str; 5] = ["configs", "dynamicModules", "false", "off", "
 #[rustfmt::skip]
 const OTHER_CAPITALS: &[&str] = &[
     // Methods
-    "DELETE", "PATCH", "POST", "PUT",
+    "DELETE", "OPTIONS", "PATCH", "POST", "PUT",
     // Istio's enums
     "ANY", "AUTHN", "AUTHZ", "HOST", "INSERT_FIRST",
     // Commands of format strings, and names

@@ -60,8 +60,8 @@ pub const ENVOY_FIELDS: &[FieldRow] = &[
     frozen(Enum(&["UNSPECIFIED", "INBOUND", "OUTBOUND"]), &["traffic_direction"]),
 
     row(Boolean, &[
-        "allow_all_routing", "allow_custom_methods", "allow_mode_override", "auto_mapping",
-        "bind_to_port", "bypass_overload_manager", "disallow_all", "disallow_system",
+        "allow_all_routing", "allow_custom_methods", "allow_mode_override", "always_eject_one_host",
+        "auto_mapping", "bind_to_port", "bypass_overload_manager", "disallow_all", "disallow_system",
         "enable_trailers", "*.forward", "ignore_port_in_host_matching", "keep_empty_value",
         "match_incoming_request_route", "match_upstream", "present_match", "reject_all",
         "request_rules.remove", "strip_any_host_port", "strip_matching_host_port",
@@ -94,9 +94,9 @@ pub const ENVOY_FIELDS: &[FieldRow] = &[
 
     row(List, &[
         "access_log", "additional_addresses", "admin.allow_paths", "and_matcher.predicate",
-        "filter_chain.typed_config", "from_headers", "JwtAuthentication.rules", "loadshed_points",
-        "mappers", "match.filter_state", "or_matcher.predicate", "overload_manager.actions",
-        "patterns", "request_rules", "requirements", "resource_monitors",
+        "filter_chain.typed_config", "from_headers", "health_checks", "JwtAuthentication.rules",
+        "loadshed_points", "mappers", "match.filter_state", "or_matcher.predicate",
+        "overload_manager.actions", "patterns", "request_rules", "requirements", "resource_monitors",
         "retriable_request_headers", "services", "thresholds", "timer_scale_factors", "triggers",
     ]),
     row(ListOfMaps, &[

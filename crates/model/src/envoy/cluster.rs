@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use idempotency::http::probe_mark;
 use idempotency_manifest::{Manifest, Node, NodeAtPath, PROTECT_NOTES, Span};
 
 use super::address::{Address, host_and_port};
@@ -58,6 +59,30 @@ impl<'m> Cluster<'m> {
     pub fn protect_notes(self) -> Option<&'m Node> {
         self.node()
             .at(&["metadata", "filter_metadata", PROTECT_NOTES])
+    }
+
+    /// What the cluster's metadata says about probes, if it has their mark.
+    pub fn probe_mark(self) -> Option<&'m Node> {
+        self.node()
+            .at(&["metadata", "filter_metadata", probe_mark::NAMESPACE])
+    }
+
+    pub fn has_health_checks(self) -> bool {
+        !self.node().list("health_checks").is_empty()
+    }
+
+    /// The line of an outlier detection that may eject every host. A limit that can't be read may
+    /// allow that, and a name or a discovery service may yield a single host.
+    pub fn ejects_all_hosts_span(self) -> Option<Span> {
+        let detection = self.node().get("outlier_detection")?;
+
+        let has_no_limit = detection
+            .get("max_ejection_percent")
+            .is_some_and(|percent| percent.integer().is_none_or(|percent| percent >= 100));
+        let may_have_one_host = self.endpoints().nth(1).is_none();
+        let ejects_only_host = may_have_one_host && detection.flag("always_eject_one_host");
+
+        (has_no_limit || ejects_only_host).then(|| detection.span())
     }
 
     pub fn endpoints(self) -> impl Iterator<Item = Address<'m>> {

@@ -48,6 +48,15 @@ impl<'a> MatchReader<'a> {
         }
     }
 
+    /// Makes a reader that tells only this method from the others.
+    pub(crate) fn for_method(method: &'a str) -> Self {
+        Self {
+            methods: BTreeSet::from([method]),
+            by_pattern: HashMap::new(),
+            has_only_grpc_calls: false,
+        }
+    }
+
     /// Translates a route's `match` into the requests that it can take. The flag says whether it
     /// takes all of them, which is not so if it has further conditions, such as on a header.
     pub fn read(&mut self, condition: RouteCondition<'_>) -> (Requests<'a>, bool) {

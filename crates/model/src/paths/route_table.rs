@@ -62,6 +62,31 @@ pub fn walk_calls<'m>(
     walk_with(reader, table.into(), visit);
 }
 
+/// Lists the routes that a request with this method can take, which need not be a rule's method.
+/// A route with an unreadable condition on the method is not among them.
+pub fn routes_for_method<'m>(table: impl Into<RouteTable<'m>>, method: &'m str) -> Vec<Route<'m>> {
+    let mut routes = Vec::new();
+
+    walk_with(MatchReader::for_method(method), table.into(), |visited| {
+        let route = visited.route();
+        let mut headers = route.condition().headers();
+        let is_readable =
+            headers.all(|header| header.name() != ":method" || header.to_regex().is_some());
+
+        let paths = &visited.requests.paths;
+        let is_taken_earlier = visited
+            .host
+            .has_earlier(&paths.sample_outlines(), |earlier| {
+                earlier.has_method(method) && earlier.paths.includes(paths)
+            });
+        if is_readable && visited.has_method(method) && !is_taken_earlier {
+            routes.push(route);
+        }
+    });
+
+    routes
+}
+
 /// Visits the routes of each virtual host in order, and tracks which requests earlier routes have
 /// taken. The routes of a host's `matcher` come last, and their conditions count as not fully
 /// known.

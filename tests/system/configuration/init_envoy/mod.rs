@@ -5,6 +5,7 @@
 
 mod advice;
 mod changes;
+mod ejection;
 mod mistakes;
 mod settings;
 mod tokens;

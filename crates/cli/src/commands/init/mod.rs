@@ -1,6 +1,7 @@
 //! `idempotency init`: the short configuration with which `run` or `protect` starts, or that of
 //! recipes, as a file to edit.
 
+mod ejection;
 mod envoy;
 mod output_file;
 mod recipe;
@@ -140,6 +141,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let name = args.file.display().to_string();
     let config = check(&name, &yaml, output)?;
     output.warn_of(idempotency_lint::rule_warnings(&config));
+    let yaml = ejection::without_harmful_wait(yaml, args, &config, output)?;
 
     let text = if name == "-" {
         yaml.clone()

@@ -1,6 +1,7 @@
 //! Deploys of gunicorn through the restart script, while clients that give up after two quick
 //! retries keep ordering.
 
+mod fragile;
 mod nested_call;
 mod unpaused;
 mod untried;
