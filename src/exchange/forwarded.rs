@@ -8,9 +8,9 @@ use super::lease::{Handover, Lease};
 use super::reading::reserve_chunk;
 use super::replying::Rejection;
 use super::request::Request;
+use super::sending::Sending;
 use super::{ATTEMPT_HEADER, Effect, State, StepContext, Warning};
 use crate::clock::Timestamp;
-use crate::http::retry_guard::MAX_RETRIES_HEADER;
 use crate::metrics::Counter;
 use crate::quota::budget::Reservation;
 use crate::record::Reason;
@@ -31,6 +31,7 @@ pub(super) struct Forwarded {
     pub held_back: Option<Reservation>,
     /// When an upload that is still streaming must be complete.
     pub upload_until: Option<Timestamp>,
+    pub sending: Sending,
 }
 
 impl Request {
@@ -46,11 +47,8 @@ impl Request {
         cx.note_execution_start(&claim);
         // Later filters can tell from this filter state that the request is covered.
         cx.log_unfinished(&self.rule, &claim, protected);
-        cx.arm_retry_guard();
+        cx.restrict_router(&self.rule, self.is_guarded);
 
-        if self.has_single_attempt {
-            cx.push(Effect::SetRequestHeader(MAX_RETRIES_HEADER, "0".to_owned()));
-        }
         if claim.attempt > 1 {
             cx.push(Effect::SetRequestHeader(
                 ATTEMPT_HEADER,
@@ -70,6 +68,7 @@ impl Request {
         };
         State::Forwarded(Box::new(Forwarded {
             upload_until,
+            sending: Sending::begin(cx.now, self.is_unfinished),
             held_back: self.is_body_open.then_some(self.held),
             lease: Lease::new(self.client_key, claim, self.rule, self.provenance, asked_at),
             request_origin: self.origin,
@@ -88,6 +87,7 @@ impl Forwarded {
         end: bool,
         cx: &mut StepContext<'_>,
     ) -> State {
+        self.sending.note_part(cx.now, end);
         if end {
             self.upload_until = None;
         }
@@ -104,6 +104,7 @@ impl Forwarded {
         }
 
         self.held_back = None;
+        self.sending = Sending::begin(cx.now, false);
         self.resume(cx)
     }
 
@@ -188,6 +189,7 @@ impl Forwarded {
                 request_origin,
                 started,
                 protected,
+                is_guarded: false,
             }));
             return State::Done;
         }

@@ -615,10 +615,10 @@ codes! {
             a cluster, a `VirtualService`, an `HTTPRoute` or a `BackendTrafficPolicy`. They \
             include retries after a gRPC status such as `unavailable`, and retries that a route \
             requests with a header such as `x-envoy-retry-on`. Retries are not reported if [the \
-            retry guard](reference/execution.md#the-retry-guard), an upstream filter, stops them. \
-            On a mesh's gateway, the guard counts only if the files include the chart with \
-            `detached`. A per-try timeout is always reported, and so is an `EnvoyFilter` that \
-            gives the service's sidecar unsafe retries.",
+            retry guard](reference/execution.md#the-retry-guard), an upstream filter, or the filter's \
+            limit of [one attempt](reference/execution.md#one-attempt) stops them. In a mesh, these \
+            count only if the files include the chart, with `detached` or with its own module. A \
+            per-try timeout is always reported, and so is an `EnvoyFilter` that gives the service's sidecar unsafe retries.",
         remedy: "Let `idempotency protect` or `envoy-snippet --into` add the retry guard. \
             Alternatively, change the routes that your rules cover. Let them retry only on \
             `connect-failure`, `refused-stream` and `reset-before-request`, and remove \
@@ -635,7 +635,9 @@ codes! {
     }
     RouteStale = "route-stale" {
         meaning: "[Another filter can change the route](reference/limits.md#other-filters-and-routes) after the route \
-            has chosen a rule, or turned the filter off.",
+            has chosen a rule, or turned the filter off. Or a route depends on a header that an earlier \
+            filter changes, and Envoy [chooses the route again](reference/execution.md#one-attempt) for an \
+            inline request.",
         remedy: "For the Wasm module, put an `envoy.filters.http.header_mutation` without mutations right \
             before the idempotency filter. Select a route without protection by its path, or make sure \
             that no filter changes the header or parameter that selects it.",
@@ -668,11 +670,11 @@ codes! {
         meaning: "`release_statuses` lacks 401, 407, 408, 421, 425 or 429, so the filter stores \
             and replays that status like any other `4xx`. These statuses ask the client to try \
             again, but the client then gets the same error until the record expires.",
-        remedy: "Include the default statuses in `release_statuses`, because your list replaces \
-            the default list. If your service can answer with such a status after a request has \
-            taken effect, leave that status out of `release_statuses`, and list single statuses in \
-            `replay_statuses` in place of `4xx`. The filter then treats that status as a failure. \
-            If you want the status to be replayed, list it in `replay_statuses`.",
+        remedy: "Include 401, 407, 421, 425 and 429 in `release_statuses`, because your list \
+            replaces the default list. Leave 408 out, because a timeout handler sends it after a \
+            request has taken effect. List single statuses in `replay_statuses` in place of `4xx`, \
+            so that the filter treats 408 as a failure. If you want a status to be replayed, list \
+            it in `replay_statuses`.",
     }
     RuleUnchecked = "rule-unchecked" {
         meaning: "So many rules or routes begin alike that the checks for `rule-unreachable` and \
@@ -772,9 +774,9 @@ codes! {
         remedy: "Raise `stream_idle_timeout` above every such timeout.",
     }
     TrustRouteRetries = "trust-route-retries" {
-        meaning: "A route's retries are safe, but a rule doesn't have `trust_route_retries`. If a \
-            request fails after more than one attempt, its key is therefore blocked, although \
-            nothing ran.",
+        meaning: "A route's retries are safe, but a rule doesn't have `trust_route_retries`. So an \
+            inline request gets only one attempt. If any request fails after several attempts, its \
+            key is blocked, although nothing ran.",
         remedy: "Set `trust_route_retries: true`, and keep `retry_on` as it is.",
     }
     UncertainChange = "uncertain-change" {

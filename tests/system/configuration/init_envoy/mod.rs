@@ -6,6 +6,7 @@
 mod advice;
 mod changes;
 mod defaults;
+mod ejection;
 mod mistakes;
 mod settings;
 mod tokens;

@@ -2,6 +2,7 @@
 //! recipes, as a file to edit.
 
 mod acceptance;
+mod ejection;
 mod envoy;
 mod output_file;
 mod recipe;
@@ -164,6 +165,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let config = check(&name, &yaml, output)?;
     acceptance::check(&name, &yaml, &config)?;
     output.warn_of(idempotency_lint::rule_warnings(&config));
+    let yaml = ejection::without_harmful_wait(yaml, args, &config, output)?;
 
     let text = if name == "-" {
         yaml.clone()

@@ -270,7 +270,8 @@ fn record_cases() -> Vec<Case> {
         [both, protect(&["b"], "b", "H"), "warning changed-protect"],
         [sealed, protect(&["a"], "a", "OTHER"), "warning changed-protect"],
         [{}, { "on_store_error": "allow" }, policy],
-        [{ "defaults": { "on_abandoned": "retain" } }, {}, policy],
+        [{}, { "defaults": { "on_abandoned": "takeover" } }, policy],
+        [{ "defaults": { "on_abandoned": "retain" } }, {}, ""],
         [{ "defaults": { "fingerprint": { "previous": [{ "body": false }] } } }, {}, "warning changed-fingerprint"],
         [{}, { "route_metadata": false }, "warning changed-route"],
         [{}, {
@@ -368,6 +369,7 @@ fn status_cases() -> Vec<Case> {
     const POLICY: &str = "warning changed-policy";
     let strict = json!({ "release_statuses": [401, 429] });
     let releasing_409 = json!({ "release_statuses": [401, 409, 429] });
+    let copied = json!({ "release_statuses": [401, 407, 408, 421, 425, 429, 501, 503] });
     let keeping_307 = json!({ "replay_statuses": ["2xx", 307] });
     let strict_grpc = json!({ "grpc": "protect", "grpc_release_statuses": ["UNAUTHENTICATED"] });
     let lax = json!({ "on_failure": "release" });
@@ -377,6 +379,8 @@ fn status_cases() -> Vec<Case> {
         (&strict, &json!({}), POLICY),
         (&json!({}), &strict, ""),
         (&strict, &releasing_409, POLICY),
+        (&json!({}), &copied, POLICY),
+        (&copied, &json!({}), ""),
         (&keeping_307, &json!({}), POLICY),
         (&strict_grpc, &json!({ "grpc": "protect" }), POLICY),
         (&lax, &lax_with_4xx, POLICY),
