@@ -97,6 +97,20 @@ fn a_request_waits_without_a_claim_and_runs_once_when_the_service_is_back() {
 }
 
 #[test]
+fn the_wait_does_not_make_a_prompt_503_a_slow_one() {
+    for kind in KINDS {
+        let mut proxy = proxy(kind);
+        proxy.post("k", "amount=1");
+        keep_service_down(&mut proxy, 3 * SECOND);
+        answer_probes(&mut proxy, 2 * SECOND);
+        proxy.finish_execution("503", "starting");
+
+        assert_eq!(proxy.count(Counter::ReleasedStatus), 1);
+        assert_eq!(proxy.retry("amount=1"), "held");
+    }
+}
+
+#[test]
 fn after_its_time_a_request_gets_the_same_answer_as_without_the_setting() {
     for kind in KINDS {
         let mut impatient = Proxy::new(
