@@ -5,22 +5,30 @@
 
 use testkit::files::project;
 
-/// Facts of a fixture that are meant not to hold today.
+/// Recorded facts that are meant not to hold today.
 struct Change {
     releases: &'static [&'static str],
-    /// The fixture's file, without `.txt`.
-    fixture: &'static str,
+    /// The fixtures' files, without `.txt`.
+    fixtures: &'static [&'static str],
     /// The beginning of those facts.
     facts: &'static str,
     reason: &'static str,
 }
 
-const CHANGES: &[Change] = &[Change {
-    releases: &["0.1.0"],
-    fixture: "requests",
-    facts: "host with a final dot: fingerprint",
-    reason: "a host is the same with and without its final dot",
-}];
+const CHANGES: &[Change] = &[
+    Change {
+        releases: &["0.1.0"],
+        fixtures: &["requests"],
+        facts: "host with a final dot: fingerprint",
+        reason: "a host is the same with and without its final dot",
+    },
+    Change {
+        releases: &["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"],
+        fixtures: &["notes-read", "notes-sqlite-read", "notes-postgres-read"],
+        facts: "another scope: ",
+        reason: "`run` refuses to start with a changed scope, because retries would run again",
+    },
+];
 
 /// Asserts that [`CHANGES`] names exactly the facts that a fixture has `lost`.
 #[track_caller]
@@ -38,7 +46,7 @@ pub fn assert_intended(version: &str, fixture: &str, lost: &[&str]) {
 fn faults(changes: &[Change], version: &str, fixture: &str, lost: &[&str]) -> Vec<String> {
     let changes: Vec<&Change> = changes
         .iter()
-        .filter(|change| change.fixture == fixture && change.releases.contains(&version))
+        .filter(|change| change.fixtures.contains(&fixture) && change.releases.contains(&version))
         .collect();
     let mut faults = Vec::new();
 
@@ -61,11 +69,11 @@ fn faults(changes: &[Change], version: &str, fixture: &str, lost: &[&str]) -> Ve
 #[test]
 fn no_change_names_a_missing_fixture() {
     for change in CHANGES {
-        assert!(!change.releases.is_empty(), "{}", change.facts);
-
         for version in change.releases {
-            let path = format!("tests/system/released/{version}/{}.txt", change.fixture);
-            assert!(project(&path).exists(), "{path}");
+            for fixture in change.fixtures {
+                let path = format!("tests/system/released/{version}/{fixture}.txt");
+                assert!(project(&path).exists(), "{path}");
+            }
         }
     }
 }
@@ -74,7 +82,7 @@ fn no_change_names_a_missing_fixture() {
 fn an_unnamed_change_and_a_stale_entry_are_both_faults() {
     let changes = [Change {
         releases: &["1.0.0"],
-        fixture: "flags",
+        fixtures: &["flags"],
         facts: "run --old",
         reason: "needless",
     }];

@@ -2,7 +2,7 @@
 //! configurations whose records may still exist. An SQLite file has that list in a table.
 //!
 //! A recorded store has two configurations. They differ only in the name of their rule, which says
-//! how their instance has ended, and which a warning repeats.
+//! how their instance has ended, and which a refusal repeats.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -67,12 +67,16 @@ impl RunSetup {
         std::fs::write(self.config_file(), config.to_string()).unwrap();
     }
 
-    async fn start(&self, build: Build, store: &str, upstream: &FakeService) -> Running {
-        let line = format!(
+    fn run_line(&self, store: &str, upstream: &FakeService) -> String {
+        format!(
             "run --config {:?} --upstream {} --listen 127.0.0.1:0 --store {store}",
             self.config_file(),
             url(upstream)
-        );
+        )
+    }
+
+    async fn start(&self, build: Build, store: &str) -> Running {
+        let line = self.run_line(store, &self.service);
         serving::start_run(build, self.folder.path(), &line).await
     }
 
@@ -80,7 +84,7 @@ impl RunSetup {
     async fn record(&self, build: Build, store: &str) {
         for (index, rule) in RULES.into_iter().enumerate() {
             self.configure(rule, &recorded_scope());
-            let mut run = self.start(build, store, &self.service).await;
+            let mut run = self.start(build, store).await;
             assert!(run.ask(&payment(rule)).await.ran());
 
             let line = format!("list --state completed --json --store {store}");
@@ -129,7 +133,7 @@ impl RunSetup {
         note.to_string()
     }
 
-    /// Starts with a changed scope. `run` must warn once for each recorded configuration.
+    /// Starts with a changed scope. `run` must refuse, and name each recorded configuration.
     async fn observe_changed_scope(
         &self,
         build: Build,
@@ -137,24 +141,28 @@ impl RunSetup {
         upstream: &FakeService,
     ) -> Facts {
         self.configure("slip", &json!([{"header": "x-account-id"}]));
-        let mut run = self.start(build, store, upstream).await;
-        let mut facts = Facts::new();
-        serving::stop(&mut run.process, "another scope", &mut facts).await;
+        let mut run = serving::start(build, self.folder.path(), &self.run_line(store, upstream));
+        assert_eq!(
+            run.exit_code().await,
+            Some(exit::REFUSED),
+            "{}",
+            run.output()
+        );
 
-        let warnings = warnings_of(&run);
-        assert_eq!(warnings.len(), RULES.len(), "{warnings:#?}");
         for rule in RULES {
             let effect = format!("requests of rule {rule} would get another scope");
-            let is_named = warnings.iter().any(|warning| warning.contains(&effect));
-            assert!(is_named, "{rule}: {warnings:#?}");
+            assert_eq!(run.output().matches(&effect).count(), 1, "{}", run.output());
         }
+
+        let mut facts = Facts::new();
+        serving::stop(&mut run, "another scope", &mut facts).await;
         facts
     }
 
     /// Starts with the last recorded configuration, which gets no warning and finds each payment.
     async fn observe_restart(&self, build: Build, store: &str) -> Facts {
         self.configure("killed", &recorded_scope());
-        let mut run = self.start(build, store, &self.service).await;
+        let mut run = self.start(build, store).await;
         for key in RULES {
             let retry = run.ask(&payment(key)).await;
             assert!(retry.is_replay(), "{key}: {retry:?}");
@@ -197,7 +205,7 @@ fn warnings_of(run: &Running) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
+async fn the_released_note_in_redis_refuses_a_changed_scope() {
     const KEY: &str = "idem:run-configurations";
     let record = async |build| {
         let redis = Redis::start().await;
@@ -224,7 +232,7 @@ async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_configurations_in_a_file_warn_of_a_change_as_they_did_in_the_release() {
+async fn the_released_configurations_in_a_file_refuse_a_changed_scope() {
     let record = async |build| {
         let setup = RunSetup::new().await;
         setup.record(build, SQLITE_FILE).await;
@@ -266,7 +274,7 @@ mod postgres {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_note_warns_of_a_change_as_it_did_in_the_release() {
+    async fn the_released_note_refuses_a_changed_scope() {
         let record = async |build| {
             let server = Postgres::start();
             RunSetup::new().await.record(build, &server.url()).await;
