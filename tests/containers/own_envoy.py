@@ -18,7 +18,7 @@ PAGE = "docs/deploy/compose.md"
 EXAMPLE = ROOT / "examples/compose"
 RESTART_SERVICE = ROOT / "deploy/restart/restart-service.sh"
 # What Git ignores there, because a reader who has practiced leaves it behind.
-GENERATED = shutil.ignore_patterns("password", "idempotency.*", "protected.yaml")
+GENERATED = shutil.ignore_patterns("password", "idempotency.*", "protected.yaml", "store-token")
 REFUND_RULE = """\
 - name: refunds
   match: { methods: [POST], path: { prefix: /refunds } }

@@ -62,7 +62,7 @@ impl Advice {
             Self::TrustScope => {
                 "a request was refused, because the header that identifies its caller came from a peer that is not trusted. If \
                  that peer is your proxy, name it with --trusted-proxy. If the header's value is a secret such as an API key, \
-                 accept it from every peer with the comment `# validate --allow scope-forgeable` in your file"
+                 accept it from every peer with --allow scope-forgeable"
             }
         }
     }

@@ -65,7 +65,14 @@ impl Plugin {
         warnings.dedup();
 
         let proxy = &setup.options.proxy;
+        let mut accepted = allowed_by_comments(&file.bytes);
+        accepted.extend_from_slice(&setup.options.allow);
+        let is_accepted = |code: &str| accepted.iter().any(|other| other == code);
+
         for found in run_warnings(file, &config, proxy.listen, &proxy.trust)? {
+            if is_accepted(found.code.name()) {
+                continue;
+            }
             warnings.push(format!(
                 "{}; {} [{}]",
                 found.message, found.advice, found.code
@@ -79,11 +86,7 @@ impl Plugin {
         let forwarded_key = setup.settings.forwarded_key(&config);
         let forwarded_key = forwarded_key.map_err(|error| error.on_command_line())?;
 
-        let accepted = allowed_by_comments(&file.bytes);
-        let hidden_headers = if accepted
-            .iter()
-            .any(|code| code == Code::ScopeForgeable.name())
-        {
+        let hidden_headers = if is_accepted(Code::ScopeForgeable.name()) {
             Vec::new()
         } else {
             HiddenHeader::all(&config, &proxy.trust)

@@ -10,8 +10,9 @@ use crate::plugin::Plugin;
 use crate::redis::Redis;
 
 /// The findings that `--allow` can accept.
-pub const ALLOWABLE: [Code; 3] = [
+pub const ALLOWABLE: [Code; 4] = [
     Code::ChangedScope,
+    Code::ScopeForgeable,
     Code::StoreEviction,
     Code::StorePersistence,
 ];

@@ -37,7 +37,8 @@ impl Shop {
     }
 
     async fn start(&self, trust: &str) -> Running {
-        let arguments = ["--config=rules.yaml", "--store=records.db", "--json", trust];
+        let mut arguments = vec!["--config=rules.yaml", "--store=records.db", "--json"];
+        arguments.extend(trust.split(' '));
 
         Running::start_with(&url(&self.service), &arguments, |command| {
             command.env("ENVOY_PATH", self.scratch.path().join("envoy"));
@@ -117,13 +118,14 @@ async fn only_an_enforced_rule_that_nothing_else_secures_refuses_a_stranger() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_credential_in_the_scope_and_a_run_without_proxies_refuse_nobody() {
+async fn nobody_is_refused_with_a_credential_in_the_scope_without_proxies_or_if_that_is_accepted() {
     let with_credential =
         RULES.replace("x-account-id }", "x-account-id }, { authorization: true }");
 
     for (rules, trust) in [
         (with_credential.as_str(), OTHER_PEER),
         (RULES, "--trusted-proxy=none"),
+        (RULES, "--trusted-proxy=127.0.0.2 --allow=scope-forgeable"),
     ] {
         let shop = Shop::new(rules).await;
         let running = shop.start(trust).await;

@@ -59,7 +59,8 @@ options! {
         jwt_clock_skew: Option<Duration> = duration(parse_clock_skew).comment("How far the token issuer's clock may differ from the clock of this machine."),
 
         /// Pass the X-Forwarded-* and x-request-id headers from these addresses on to your service.
-        /// Can be repeated. Loopback addresses are trusted too, unless you pass `none`.
+        /// Only these addresses may then send the header that identifies the caller of a protected
+        /// request. Can be repeated. Loopback addresses are trusted too, unless you pass `none`.
         #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = parse_peers, help_heading = NETWORK)]
         trusted_proxy: Vec<Peers> = list(parse_peers).comment("X-Forwarded-* headers reach your service only from these addresses and from loopback. `none` trusts no address."),
 

@@ -56,7 +56,8 @@ const RULE_OPTIONS: [&str; 7] = [
 /// If that file has the section `envoy`, the command starts your own Envoy with the file that
 /// `protect` wrote last, and also the store service if the store needs one. It drains Envoy at
 /// SIGTERM or Ctrl-C. It never changes or reloads that file, so restart the command after
-/// `protect`. --admin-listen and --store-password-file then apply to the store service.
+/// `protect`. --store-password-file then applies to the store service. So does --admin-listen, if
+/// Envoy's admin interface has a port from which you can read its metrics.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -75,10 +76,11 @@ pub struct Args {
     /// you edit its rules, `run` applies the change without a restart.
     #[arg(long, value_name = "FILE", conflicts_with = "scope")]
     config: Option<PathBuf>,
-    /// Start despite this finding, which can let retries run again. May be repeated.
+    /// Accept this finding, and the risk that it describes. May be repeated.
     ///
-    /// Pass changed-scope only once, because the store notes the new scope. A finding about Redis
-    /// needs the option at every start.
+    /// Pass changed-scope only once, because the store notes the new scope. The other findings
+    /// need the option at every start. With scope-forgeable, every peer may send the scope's header,
+    /// and not only those in --trusted-proxy.
     #[arg(long, value_name = "CODE", value_parser = ALLOWABLE.map(Code::name))]
     allow: Vec<String>,
     #[command(flatten)]
