@@ -79,6 +79,8 @@ pub struct Preamble {
     /// The quotas in Redis.
     pub quotas: Option<Quotas>,
     pub is_shadow: bool,
+    /// `None` for the default namespace.
+    pub namespace: Option<String>,
     /// Such listeners may lead to different services, so the port counts in the fingerprint.
     pub has_several_listeners: bool,
 }

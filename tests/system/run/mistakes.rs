@@ -110,7 +110,7 @@ fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
     let url = redis.url().replace("://", "://idem@");
     // Gives the user these rights, and starts with these settings of `store.redis`.
     let start = |rights: &str, settings: Value| {
-        let user = format!("ACL SETUSER idem reset on >sesame +eval +time {rights}");
+        let user = format!("ACL SETUSER idem reset on >sesame +eval +time +info {rights}");
         redis.command(&user.split(' ').collect::<Vec<_>>());
         let config =
             json!({"store": {"redis": settings}, "rules": [{"name": "a", "scope": "shared"}]});

@@ -27,6 +27,7 @@ mod reload;
 mod requests;
 mod self_signed;
 mod shadow;
+mod shared_namespace;
 mod slow_envoy;
 mod sqlite;
 mod tls;

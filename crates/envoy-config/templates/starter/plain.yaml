@@ -4,6 +4,9 @@ defaults:
   {%- if head.is_shadow %}
   {% include "starter/shadow.yaml" %}
   {%- endif %}
+  {%- if let Some(namespace) = head.namespace %}
+  {% include "starter/namespace.yaml" %}
+  {%- endif %}
   # How the filter recognizes the caller. Each caller has its own keys. Clients must not be able to forge this value,
   # or they could get another caller's responses. It must also stay the same for a retry, or the retry runs again.
   scope: {% if let Caller::Shared = scope %}shared{% else %}[{{ scope }}]{% endif %}

@@ -1,9 +1,12 @@
 {{ head }}
-{%- if has_apis || !labels.words.is_empty() || head.is_shadow %}
+{%- if has_apis || !labels.words.is_empty() || head.is_shadow || head.namespace.is_some() %}
 
 defaults:
   {%- if head.is_shadow %}
   {% include "starter/shadow.yaml" %}
+  {%- endif %}
+  {%- if let Some(namespace) = head.namespace %}
+  {% include "starter/namespace.yaml" %}
   {%- endif %}
   {#- A webhook's scope has the port, so its fingerprint makes no difference. #}
   {%- if has_apis %}

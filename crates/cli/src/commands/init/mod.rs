@@ -3,6 +3,7 @@
 
 mod acceptance;
 mod envoy;
+mod namespace;
 mod output_file;
 mod recipe;
 
@@ -21,6 +22,7 @@ use idempotency_sql_store::ServerKind;
 use serde_json::json;
 
 use self::acceptance::AcceptanceArgs;
+use self::namespace::NamespaceArgs;
 use self::recipe::Rules;
 use crate::config_file::NAME;
 use crate::exit::{Exit, Failure};
@@ -29,8 +31,7 @@ use crate::rule_args::RuleArgs;
 
 /// The limit of `shared_data.max_records`.
 const MAX_RECORDS: u64 = 1 << 24;
-/// Advice to set a namespace. `init` generates none, because writing the file again would then
-/// change the store keys.
+/// The store has no note of an application that has not started yet, or that `run` doesn't start.
 const OWN_NAMESPACE: &str = "If several applications share this store, give each its own `namespace` under `defaults`, and do \
                              so before the application's first request. Otherwise, one application can get the stored \
                              responses of another.";
@@ -112,6 +113,8 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = parse_rate, help_heading = "Records", conflicts_with = "upstream")]
     rate: Option<u32>,
     #[command(flatten)]
+    namespace: NamespaceArgs,
+    #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
     proxy: ProxyOptions,
@@ -162,6 +165,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let yaml = args.acceptance.add_comments(yaml);
     let name = args.file.display().to_string();
     let config = check(&name, &yaml, output)?;
+    args.namespace.check(&name, &yaml, &config, output)?;
     acceptance::check(&name, &yaml, &config)?;
     output.warn_of(idempotency_lint::rule_warnings(&config));
 
@@ -214,7 +218,7 @@ fn next_steps(args: &Args, rules: &Rules, config: &Config, name: &str) -> String
     if args.listener.len() > 1 {
         lines.push(SHARED_RECORDS.to_owned());
     }
-    if args.may_share_store() {
+    if args.may_share_store() && args.namespace.name.is_none() {
         lines.push(OWN_NAMESPACE.to_owned());
     }
     lines.push(format!("next: {}\n", args.next_command(name)));
@@ -370,6 +374,7 @@ impl Args {
             run: self.run_settings(is_inline)?,
             memory: self.is_in_memory().then_some(memory),
             is_shadow: self.is_shadow(),
+            namespace: self.namespace.name.clone(),
             ..Preamble::default()
         })
     }

@@ -100,6 +100,7 @@ fn preamble(
     preamble.envoy.extend(of_store);
     preamble.envoy.extend(section::admin(args, survey));
     preamble.is_shadow = args.is_shadow();
+    preamble.namespace.clone_from(&args.namespace.name);
     preamble.has_several_listeners = args.listener.len() > 1;
     Ok(preamble)
 }
