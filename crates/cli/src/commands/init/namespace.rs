@@ -26,7 +26,7 @@ pub struct NamespaceArgs {
     )]
     pub name: Option<String>,
     /// Confirm that whoever already uses this namespace in the store is the same application, such
-    /// as another of its hosts. `init` then doesn't connect to the store.
+    /// as another of its hosts.
     #[arg(long, help_heading = "Records")]
     same_application: bool,
 }
