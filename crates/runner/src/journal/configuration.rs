@@ -7,7 +7,7 @@ use idempotency_lint::change::longest_life;
 use idempotency_records::time::millis;
 use serde_json::Value;
 
-use super::service::{digest, load};
+use super::service::{digest, key_prefix, load};
 use crate::plugin::Plugin;
 
 #[derive(Clone)]
@@ -47,10 +47,6 @@ impl From<&Plugin> for Configuration {
 /// Loads a configuration in the form in which it can be compared with those of a history.
 pub fn comparable(json: &str) -> Option<Config> {
     load(&without_secrets(json))
-}
-
-pub fn key_prefix(config: &Config) -> Option<&str> {
-    config.redis().map(|store| store.key_prefix.as_str())
 }
 
 /// The filter's settings, with a digest in place of each constant of a scope. They lack the options

@@ -10,8 +10,7 @@ use idempotency_lint::change::{Change, Kind};
 use serde_json::Value;
 
 use super::config_history::{ConfigHistory, HistoryEntry, Service};
-use super::configuration::key_prefix;
-use super::service::{digest, load};
+use super::service::{digest, key_prefix, load};
 use crate::change;
 
 /// A change after which retries don't find their records.

@@ -13,9 +13,9 @@ use idempotency_records::store::Store;
 use idempotency_sql_store::Location;
 
 use super::config_history::{ConfigHistory, Service};
-use super::configuration::{comparable, key_prefix};
+use super::configuration::comparable;
 use super::losses::{Loss, new_losses, unaccepted};
-use super::service::load;
+use super::service::{key_prefix, load};
 use super::{TIMEOUT, connect, read_history};
 use crate::error::Error;
 use crate::redis::with_topology;

@@ -17,7 +17,6 @@ use sha2::{Digest as _, Sha256};
 
 pub use super::config_history::Service;
 use super::config_history::{ConfigHistory, HistoryEntry};
-use super::configuration::key_prefix;
 use crate::change;
 use crate::options::Options;
 
@@ -151,6 +150,10 @@ fn is_of_another_service(
     versions(current, other)
         .iter()
         .any(|ours| theirs.iter().any(|one| ours.has_run_beside(one)))
+}
+
+pub fn key_prefix(config: &Config) -> Option<&str> {
+    config.redis().map(|store| store.key_prefix.as_str())
 }
 
 pub fn load(settings: &Value) -> Option<Config> {
