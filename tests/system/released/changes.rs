@@ -28,6 +28,18 @@ const CHANGES: &[Change] = &[
         facts: "another scope: ",
         reason: "`run` refuses to start with a changed scope, because retries would run again",
     },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["defaults"],
+        facts: r#".rules[].on_abandoned is "takeover""#,
+        reason: "it is `retain`, because a takeover repeats a payment that a crash has interrupted",
+    },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["program"],
+        facts: "payments keeps a failure for 86400s",
+        reason: "`failed_ttl` follows a longer `record_ttl`, or a late retry would run again",
+    },
 ];
 
 /// Asserts that [`CHANGES`] names exactly the facts that a fixture has `lost`.
