@@ -36,6 +36,12 @@ const CHANGES: &[Change] = &[
     },
     Change {
         releases: &["0.11.0"],
+        fixtures: &["defaults"],
+        facts: ".rules[].release_statuses is ",
+        reason: "no list equals the default, which releases 503 and 408 only if they are prompt",
+    },
+    Change {
+        releases: &["0.11.0"],
         fixtures: &["program"],
         facts: "payments keeps a failure for 86400s",
         reason: "`failed_ttl` follows a longer `record_ttl`, or a late retry would run again",

@@ -173,8 +173,10 @@ fn setting_schema(setting: &Setting) -> Value {
     }
     extend(&mut value, json!({ "description": description }));
 
+    // An editor inserts the default, and this list releases a slow 503 once it is written.
     if let Some(default) = setting
         .default
+        .filter(|_| setting.name != "release_statuses")
         .and_then(|text| serde_json::from_str::<Value>(text).ok())
     {
         extend(&mut value, json!({ "default": default }));
