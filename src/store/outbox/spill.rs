@@ -486,7 +486,7 @@ mod tests {
                 claim_ref(1),
                 Write::Renew {
                     lock_ttl,
-                    record_ttl
+                    record_ttl: lock_ttl + rule.failed_ttl
                 }
             ))
         );

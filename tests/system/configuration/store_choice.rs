@@ -1,6 +1,6 @@
 //! Which store each subcommand means, for each flag, variable and file.
 //!
-//! `store_choice.txt` has the results of 0.4.0. A test that fails prints the whole table as it is
+//! `store_choice.txt` has the expected results. A test that fails prints the whole table as it is
 //! now.
 //!
 //! Its rows are all combinations of options from flags, variables and the file. `store=file` is the
@@ -19,8 +19,7 @@ const PLACES: [&str; 3] = ["flag", "variable", "file"];
 const FLAG: usize = 0;
 const VARIABLE: usize = 1;
 const FILE: usize = 2;
-/// Each of these exits at once, since no store exists. `run` has `--console`, which needs a store,
-/// so that it also exits where none is named.
+/// Each of these exits at once, since no store exists, and `run` can't create its state folder.
 const SUBCOMMANDS: [&str; 6] = [
     "run --console",
     "list",
@@ -89,6 +88,7 @@ impl Stores {
                 .with(|command| {
                     command
                         .current_dir(scratch.path())
+                        .env("XDG_STATE_HOME", scratch.path().join("idempotency.yaml"))
                         .env("ENVOY_PATH", testkit::envoy::binary());
                     for (name, url) in self.options(VARIABLE, variables) {
                         command.env(format!("IDEMPOTENCY_{}_URL", name.to_uppercase()), url);
@@ -118,6 +118,7 @@ impl Stores {
             ]
         });
         let by_kind = [
+            ("idempotency.yaml/idempotency", "the state folder"),
             ("name a store each", "two flags"),
             ("cannot be used with", "two flags"),
             ("unset one", "ambiguous"),
@@ -141,7 +142,7 @@ impl Stores {
 }
 
 #[test]
-fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
+fn each_flag_variable_and_file_mean_the_expected_store() {
     let stores = Stores([Port::new(), Port::new(), Port::new()]);
     let scratch = Scratch::new();
 
