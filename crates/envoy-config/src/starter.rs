@@ -178,6 +178,12 @@ impl Preamble {
     }
 }
 
+impl RunSetting {
+    pub const fn new(name: &'static str, value: Value, about: &'static str) -> Self {
+        Self { about, name, value }
+    }
+}
+
 impl Memory {
     /// A store of this size, with the standard comment.
     pub fn plain(size: Size) -> Self {

@@ -17,6 +17,9 @@ const REDIS_SCHEMES: [&str; 6] = [
 ];
 pub const MALFORMED: &str = "expected HOST:PORT, redis://HOST:PORT or rediss://HOST:PORT";
 
+/// The value of `store` for the records in Envoy's memory.
+pub const EMBEDDED: &str = "embedded";
+
 /// The address in a URL, if Envoy's Redis client can reach it.
 pub fn envoy_address(text: &str) -> Result<Address, &'static str> {
     for_envoy(&parse_for_envoy(text)?)

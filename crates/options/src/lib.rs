@@ -29,7 +29,7 @@ mod store;
 mod values;
 mod write;
 
-pub use self::address::envoy_address;
+pub use self::address::{EMBEDDED, envoy_address};
 pub use self::completion::{Completed, SERVICE_TOKEN, metadata_key};
 pub use self::credentials::{check_pair, read_key_set};
 pub use self::envoy_section::{EnvoySection, SeenByEnvoy, StoreSettings};

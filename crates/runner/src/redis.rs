@@ -41,6 +41,20 @@ pub struct RedisPrimaries {
 /// A section of `INFO`. It is empty if the user lacks the permission.
 struct Info(String);
 
+impl RedisPrimaries {
+    /// `findings`, and the one about a replica.
+    pub fn all_findings(&self, is_behind_service: bool) -> Vec<Finding> {
+        let mut findings = self.findings.clone();
+
+        if self.has_replica && is_behind_service {
+            findings.push(store_findings::replica_behind_service());
+        } else if self.has_replica {
+            findings.push(store_findings::replica());
+        }
+        findings
+    }
+}
+
 impl Redis {
     /// Connects to Redis, checks that the filter can work with it, and reads its topology, its
     /// memory limit and the ways in which it can lose records.

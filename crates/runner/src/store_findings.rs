@@ -7,7 +7,6 @@ use idempotency_lint::{Code, Finding};
 use idempotency_sql_store::{ASYNCHRONOUS_STANDBYS, Location, Standbys};
 
 use crate::error::Error;
-use crate::redis::RedisPrimaries;
 
 const REPLICA: &str = "Redis has a replica, but Envoy can't wait until a record has been replicated. After a failover, \
     the latest records may be missing, so retries of those payments can run again";
@@ -40,20 +39,13 @@ pub fn replica() -> Finding {
     Finding::about_store(Code::StoreReplica, REPLICA.into(), REPLICA_REMEDY.into())
 }
 
-/// All findings about a Redis. The arguments of a store service in front of it are unknown.
-pub fn of_redis(primaries: &RedisPrimaries, is_behind_service: bool) -> Vec<Finding> {
-    let mut findings = primaries.findings.clone();
-
-    if primaries.has_replica && is_behind_service {
-        findings.push(Finding::about_store(
-            Code::StoreReplica,
-            REPLICA_BEHIND_SERVICE.into(),
-            REPLICA_BEHIND_SERVICE_REMEDY.into(),
-        ));
-    } else if primaries.has_replica {
-        findings.push(replica());
-    }
-    findings
+/// For a Redis with a replica behind the store service, whose arguments are unknown.
+pub(crate) fn replica_behind_service() -> Finding {
+    Finding::about_store(
+        Code::StoreReplica,
+        REPLICA_BEHIND_SERVICE.into(),
+        REPLICA_BEHIND_SERVICE_REMEDY.into(),
+    )
 }
 
 /// Asks a database about its standbys.

@@ -171,7 +171,7 @@ async fn in_front_of(upstream: &str) -> Running {
 
     let started = Started::start(command, addresses).await;
     print!("{}", started.proxy.log_text());
-    Running::new(Envoys::OfTheCommand(started), String::new(), ())
+    Running::new(Envoys::OfTheCommand(Box::new(started)), String::new(), ())
 }
 
 async fn natively_in_front_of(upstream: &str) -> Running {
@@ -197,7 +197,9 @@ async fn on_one_envoy() -> Option<Running> {
     let mut envoys = if native::is_asked_for(0) {
         Envoys::Own(vec![start_native(file, upstream).await])
     } else {
-        Envoys::OfTheCommand(Started::with_rules_of(file, &service, addresses()).await)
+        Envoys::OfTheCommand(Box::new(
+            Started::with_rules_of(file, &service, addresses()).await,
+        ))
     };
     let envoy = envoys.proxies().remove(0);
 

@@ -29,7 +29,7 @@ impl Running {
 }
 
 pub enum Envoys {
-    OfTheCommand(Started),
+    OfTheCommand(Box<Started>),
     /// Started by the demo, to kill one or to load the native module, which the command doesn't
     /// contain.
     Own(Vec<Envoy>),

@@ -2,7 +2,7 @@
 
 use testkit::Postgres;
 
-use super::shop::{Shop, ordinary_user};
+use super::shop::Shop;
 
 const HIDE_THE_VIEW: &str = "REVOKE SELECT ON pg_stat_activity FROM PUBLIC";
 /// `pg_stat_replication` calls this function too.
@@ -12,7 +12,7 @@ const HIDDEN: &str = "it hides pg_stat_activity";
 /// Returns the log.
 async fn assert_only_its_checks_are_skipped(revocation: &str) -> String {
     let mut postgres = Postgres::start_with(&["autovacuum=off"]);
-    let store = ordinary_user(&postgres);
+    let store = postgres.create_ordinary_user();
     postgres.sql(revocation);
     // Without the function, `init` can't tell whether there are standbys.
     let shop = Shop::behind_run(&store, &["--allow", "store-replica"]).await;
@@ -48,14 +48,14 @@ async fn without_its_function_the_store_also_says_that_it_cannot_see_standbys() 
 mod longest {
     use std::time::{Duration, Instant};
 
-    use super::{HIDE_THE_VIEW, Postgres, Shop, ordinary_user};
+    use super::{HIDE_THE_VIEW, Postgres, Shop};
 
     const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
     #[tokio::test(flavor = "multi_thread")]
     async fn few_backends_wait_for_a_dead_standby_and_payments_resume_with_it() {
         let primary = Postgres::start();
-        let store = ordinary_user(&primary);
+        let store = primary.create_ordinary_user();
         primary.sql(HIDE_THE_VIEW);
         let mut standby = primary.standby();
         primary.set("synchronous_standby_names", "*");

@@ -4,7 +4,7 @@ use testkit::cli::database::Database;
 use testkit::postgres::PgBouncer;
 use testkit::{PATIENCE, Postgres, new_payment, poll_until};
 
-use super::shop::{Shop, ordinary_user};
+use super::shop::Shop;
 
 const REFUSED: &str = "it doesn't serve the store's second connection";
 const CONNECTIONS: &str = "(SELECT count(*) FROM pg_stat_activity WHERE usename = 'shop')";
@@ -73,7 +73,7 @@ async fn a_slow_sample_refuses_no_payment_below_or_above_the_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_it_payments_go_on_and_the_limit_applies_to_the_files() {
     let mut postgres = Postgres::start();
-    let store = ordinary_user(&postgres);
+    let store = postgres.create_ordinary_user();
     let file_bytes = create_sparse_table(&postgres, &store);
     postgres.sql("ALTER USER shop CONNECTION LIMIT 1");
     let shop = shop_at(80, file_bytes, &store).await;
@@ -107,7 +107,7 @@ async fn without_it_payments_go_on_and_the_limit_applies_to_the_files() {
 #[tokio::test(flavor = "multi_thread")]
 async fn it_creates_no_table() {
     let postgres = Postgres::start();
-    let store = ordinary_user(&postgres);
+    let store = postgres.create_ordinary_user();
     let file_bytes = create_sparse_table(&postgres, &store);
     let shop = shop_at(80, file_bytes, &store).await;
     postgres.wait_for(&format!("{CONNECTIONS} = 2"));

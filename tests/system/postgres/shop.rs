@@ -9,8 +9,8 @@ use testkit::manifests::edit;
 use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::{
-    Envoy, FakeService, Port, Postgres, Protocol, Request, Response, StoreService, all_at_once,
-    eventually, move_cluster, new_payment, retry_until, send_once,
+    Envoy, FakeService, Port, Protocol, Request, Response, StoreService, all_at_once, eventually,
+    move_cluster, new_payment, retry_until, send_once,
 };
 
 /// A user's bootstrap, with the cluster `shop`.
@@ -158,13 +158,6 @@ impl Shop {
         assert_eq!(self.service.executions_of(&key), usize::from(is_paid));
         is_paid
     }
-}
-
-/// Creates the user `shop`, who has no special rights, and returns its URL. Restrictions don't
-/// apply to a superuser.
-pub fn ordinary_user(postgres: &Postgres) -> String {
-    postgres.sql("CREATE USER shop; GRANT CREATE ON DATABASE postgres TO shop");
-    format!("postgres://shop@{}/postgres", postgres.addr())
 }
 
 /// Runs `init --envoy` and `protect`.

@@ -9,8 +9,6 @@ use testkit::postgres::program;
 use testkit::process::Process;
 use testkit::scratch::Scratch;
 
-use super::shop::ordinary_user;
-
 fn standbys(store: &str) -> Standbys {
     let location = Location::parse(store, "".as_ref()).unwrap();
     location.standbys(Duration::from_secs(20)).unwrap()
@@ -19,7 +17,7 @@ fn standbys(store: &str) -> Standbys {
 #[test]
 fn a_backup_an_archiver_and_a_logical_reader_are_no_standbys() {
     let primary = Postgres::start_with(&["wal_level=logical"]);
-    let store = ordinary_user(&primary);
+    let store = primary.create_ordinary_user();
     primary.sql("SELECT pg_create_logical_replication_slot('changes', 'test_decoding')");
 
     let folder = Scratch::new();

@@ -9,7 +9,6 @@ use testkit::{
 };
 
 use super::{Folder, REDIS, without_writing};
-use crate::postgres::shop::ordinary_user;
 
 const SETTINGS: &str = "idempotency.yaml";
 pub const FILTERS: &str = "          http_filters:\n";
@@ -237,7 +236,7 @@ async fn an_output_that_notes_nothing_about_its_store_keeps_that_store_but_no_ot
 #[test]
 fn asynchronous_standbys_are_refused_until_commits_wait_for_one() {
     let primary = Postgres::start();
-    let store = format!("store: {}", ordinary_user(&primary));
+    let store = format!("store: {}", primary.create_ordinary_user());
     let port = Port::new();
     let folder = Folder::new(&[&store, &format!("store_service: {}", port.addr())]);
     let _standby = primary.standby();

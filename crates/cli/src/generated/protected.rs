@@ -9,20 +9,18 @@ use idempotency_options::{Completed, ConfigFile, EnvoySection};
 use super::insertion::insert;
 use super::store;
 use crate::exit::Failure;
-use crate::last_output::notes::Notes;
 
-/// `allow` has the arguments of `--allow`.
+/// `notes` is the YAML that describes the store, and `allow` has the arguments of `--allow`.
 pub fn add_filter(
     settings: &ConfigFile,
     section: &EnvoySection,
     completed: &Completed,
     bootstrap: &File,
-    notes: &Notes,
+    notes: &str,
     allow: &[String],
 ) -> Result<Inserted, Failure> {
     let mut allowed = allowed_by_comments(&settings.file.bytes);
     allowed.extend_from_slice(allow);
-    let notes = notes.to_yaml();
 
     let insertion = Insertion {
         filter: Entries {
@@ -34,7 +32,7 @@ pub fn add_filter(
         },
         written_settings: settings.plugin.as_written(),
         store: store::for_envoy(section, &completed.config)?,
-        store_notes: Some(&notes),
+        store_notes: Some(notes),
         admin: AdminSettings {
             address: section.admin.as_ref(),
             has_layer: section.admin_layer,

@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::connection_manager::ConnectionManager;
 use super::find_all;
 use super::http_filter::HttpFilter;
-use super::retry_guard::is_retry_header;
+use super::retry_fields::is_retry_header;
 use super::route::RouteAction;
 use super::unreadable::unreadable_values;
 

@@ -103,10 +103,11 @@ pub use self::module::{ModuleLocation, ModuleSettings};
 pub use self::moves::MoveTo;
 pub use self::overload::OverloadManager;
 pub use self::redis::{DataSource, RedisProxy};
+pub(crate) use self::retry_fields::RETRY_HEADER_WORDS;
 pub use self::retry_fields::{RETRY_FIELDS, RetryFields};
+pub(crate) use self::retry_guard::has_single_attempt_mark;
 pub use self::retry_guard::names_retry_header;
 pub use self::retry_guard::{Guard, RetryControl};
-pub(crate) use self::retry_guard::{RETRY_HEADER_WORDS, has_single_attempt_mark};
 pub use self::retry_verdict::{Mechanism, RetryVerdict, Risk};
 pub use self::route::{
     Destination, Levels, RetryPolicy, Route, RouteAction, RouteLevel, RouteTable, SAFE_RETRIES,

@@ -1,4 +1,4 @@
-//! The fields of a route that send a request again.
+//! The fields of a route, and the headers, that send a request again.
 //!
 //! Code that must know them all builds or destructures a [`RetryFields`], without `..`. When a
 //! field is added, the compiler then points out each such place.
@@ -19,3 +19,11 @@ pub const RETRY_FIELDS: RetryFields<&str, &str> = RetryFields {
     hedging: "hedge_policy",
     mirrors: "request_mirror_policies",
 };
+
+/// An `x-envoy-*` header with one of these in its name steers retries.
+pub(crate) const RETRY_HEADER_WORDS: [&str; 2] = ["retr", "per-try"];
+
+pub(super) fn is_retry_header(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.starts_with("x-envoy-") && RETRY_HEADER_WORDS.iter().any(|word| name.contains(word))
+}

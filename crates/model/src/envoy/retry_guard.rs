@@ -12,6 +12,7 @@ use super::connection_manager::ConnectionManager;
 use super::filter_position::FilterPosition;
 use super::guard_need::GuardNeed;
 use super::http_filter::HttpFilter;
+use super::retry_fields::is_retry_header;
 use super::route::Levels;
 
 /// What keeps the router of a connection manager from sending a claimed request twice.
@@ -142,14 +143,6 @@ pub fn names_retry_header(route: &Node) -> bool {
         let keys = node.members().iter().map(|(key, _)| key.as_str());
         keys.chain(node.text()).any(is_retry_header)
     })
-}
-
-/// An `x-envoy-*` header with one of these in its name steers retries.
-pub(crate) const RETRY_HEADER_WORDS: [&str; 2] = ["retr", "per-try"];
-
-pub(super) fn is_retry_header(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    name.starts_with("x-envoy-") && RETRY_HEADER_WORDS.iter().any(|word| name.contains(word))
 }
 
 /// Finds consecutive filters in `chain` that are exactly these parts, in this order.

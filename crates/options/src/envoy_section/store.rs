@@ -10,7 +10,7 @@ use idempotency_redis_client::RedisUrl;
 use idempotency_sql_store::{Location, ServerKind};
 use serde_json::{Map, Value, json};
 
-use crate::address::{is_redis, parse_for_envoy};
+use crate::address::{EMBEDDED, is_redis, parse_for_envoy};
 use crate::invalid_option::{invalid, usage};
 use crate::options::{StoreArgs, StoreOptions, parse_limit};
 use crate::reader::{Reader, Section};
@@ -36,8 +36,6 @@ pub struct StoreSettings {
 }
 
 impl StoreSettings {
-    /// The value of `store` for the records in Envoy's memory.
-    pub const EMBEDDED: &str = "embedded";
     pub const DEFAULT_SERVICE: SocketAddr =
         SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9000));
 
@@ -124,7 +122,7 @@ impl StoreSettings {
         let folder = reader.folder();
         let mut urls = reader.list("store", |text| parse_store(text, folder));
         reader.require("store", EXPECTED);
-        if urls == [Self::EMBEDDED] {
+        if urls == [EMBEDDED] {
             urls.clear();
         }
 
@@ -247,7 +245,7 @@ impl StoreSettings {
 
 /// Checks one value of `store`. No error repeats it, because of a password.
 fn parse_store(text: &str, folder: &Path) -> Result<String, String> {
-    let has_password = if text == StoreSettings::EMBEDDED {
+    let has_password = if text == EMBEDDED {
         false
     } else if is_redis(text) {
         let url = RedisUrl::parse(text).map_err(|why| format!("{EXPECTED}: {why}"))?;

@@ -13,8 +13,7 @@ use serde_json::json;
 use super::OptionSource;
 use super::codec::{Codec, only_a_flag, path, switch, text, value};
 use super::declare::options;
-use crate::address::{check_redis_for_file, check_store_for_file, is_url};
-use crate::envoy_section::StoreSettings;
+use crate::address::{EMBEDDED, check_redis_for_file, check_store_for_file, is_url};
 
 const MIN_LIMIT_BYTES: u64 = 1 << 20;
 const RECORDS_HEADING: &str = "Records";
@@ -215,8 +214,7 @@ impl StoreArgs {
     /// Whether `--store` asks for Envoy's memory. An existing file of that name may hold records, so
     /// it comes first.
     pub fn is_embedded(&self) -> bool {
-        let word = StoreSettings::EMBEDDED;
-        self.options.store.as_deref() == Some(word) && !Path::new(word).is_file()
+        self.options.store.as_deref() == Some(EMBEDDED) && !Path::new(EMBEDDED).is_file()
     }
 
     /// Whether the option comes from a flag or the environment. `None` if it is not set.

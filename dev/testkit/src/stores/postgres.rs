@@ -75,6 +75,13 @@ impl Postgres {
         self.url_of(name)
     }
 
+    /// Creates the user `shop`, who has no special rights, and returns its URL. Restrictions don't
+    /// apply to a superuser.
+    pub fn create_ordinary_user(&self) -> String {
+        self.sql("CREATE USER shop; GRANT CREATE ON DATABASE postgres TO shop");
+        format!("postgres://shop@{}/postgres", self.addr())
+    }
+
     /// Returns the rows of the last statement, with `|` between the columns. Panics on an error.
     pub fn sql(&self, statements: &str) -> String {
         sql(&self.url(), statements)

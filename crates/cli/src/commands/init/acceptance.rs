@@ -75,7 +75,7 @@ pub fn check(name: &str, yaml: &str, config: &Config) -> Result<(), Failure> {
 /// settings.
 fn for_own_envoy(settings: &ConfigFile, section: &EnvoySection) -> Result<Vec<Finding>, Failure> {
     let bootstrap = File::read(&section.path(&section.file))?;
-    let notes = Notes::new(section, settings, &bootstrap);
+    let notes = Notes::new(section, settings, &bootstrap).to_yaml();
 
     let mut findings = Vec::new();
     if let Ok(completed) = section.load(&settings.plugin)
@@ -114,7 +114,7 @@ fn ask(store: &Store, is_behind_service: bool) -> Option<Vec<Finding>> {
         Store::Redis(redis) => {
             let session = Session::open(redis.session(STORE_TIMEOUT).ok()?).ok()?;
             let primaries = RedisPrimaries::inspect(session).ok()?;
-            Some(store_findings::of_redis(&primaries, is_behind_service))
+            Some(primaries.all_findings(is_behind_service))
         }
         Store::Database(database) => {
             store_findings::of_database(&database.location, STORE_TIMEOUT).ok()

@@ -98,7 +98,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             section,
             &completed,
             bootstrap,
-            &notes,
+            &notes.to_yaml(),
             &args.allow,
         )?;
         let heading = heading(&settings, section, &inserted);

@@ -141,7 +141,7 @@ impl<'a> Probe<'a> {
         self.warnings.extend(risks);
 
         let is_behind_service = !self.section.store.is_reached_directly();
-        self.findings = store_findings::of_redis(primaries, is_behind_service);
+        self.findings = primaries.all_findings(is_behind_service);
     }
 
     /// Whether a database has the table of records, or a Redis has a record.

@@ -12,7 +12,6 @@ use idempotency_console::Token;
 use idempotency_manifest::Node;
 use serde_json::json;
 
-use super::section::setting;
 use crate::config_file::NAME;
 use crate::exit::Failure;
 use crate::last_output::token::command_to_create;
@@ -23,7 +22,7 @@ const TOKEN_FILE: &str = "store-token";
 
 /// The setting `admin` for the file `settings`.
 pub fn admin_setting(settings: &Path) -> RunSetting {
-    setting(
+    RunSetting::new(
         "admin",
         json!(AdminAddress::Socket(own_name(settings, SOCKET)).to_string()),
         "The socket of Envoy's admin interface, which you need to drain Envoy at a stop. Only Envoy's user and\n\
@@ -33,7 +32,7 @@ pub fn admin_setting(settings: &Path) -> RunSetting {
 
 /// The setting `store_token_file` for the file `settings`.
 pub fn token_setting(settings: &Path) -> RunSetting {
-    setting(
+    RunSetting::new(
         TOKEN_SETTING,
         json!(own_name(settings, TOKEN_FILE)),
         "The store service answers only those who have the token in this file. Keep the file private, and out of Git.",

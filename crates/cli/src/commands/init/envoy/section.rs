@@ -4,32 +4,28 @@ use std::path::Path;
 
 use envoy_config::starter::RunSetting;
 use idempotency_insert::{Admin, Survey};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::private;
 use crate::commands::init::Args;
 use crate::last_output::ownership::unused_output_name;
 
-pub const fn setting(name: &'static str, value: Value, about: &'static str) -> RunSetting {
-    RunSetting { about, name, value }
-}
-
 /// What `protect` reads and writes.
 pub fn files(args: &Args, bootstrap: &Path) -> Vec<RunSetting> {
     let mut settings = vec![
-        setting(
+        RunSetting::new(
             "file",
             json!(args.path_for_file(bootstrap).to_string_lossy()),
             "Your own Envoy configuration. `protect` reads this file, and never changes it.",
         ),
-        setting(
+        RunSetting::new(
             "output",
             json!(unused_output_name(&args.file, bootstrap)),
             "`protect` writes a copy of your configuration with the filter to this file. `idempotency run` starts Envoy with it.",
         ),
     ];
     if !args.listener.is_empty() {
-        settings.push(setting("listeners", json!(args.listener), ""));
+        settings.push(RunSetting::new("listeners", json!(args.listener), ""));
     }
     settings
 }
@@ -42,7 +38,7 @@ pub fn admin(args: &Args, survey: &Survey) -> Vec<RunSetting> {
         settings.push(private::admin_setting(&args.file));
     }
     if survey.admin != Admin::Exposed && !survey.has_admin_layer {
-        settings.push(setting(
+        settings.push(RunSetting::new(
             "admin_layer",
             json!(true),
             "Lets the admin interface change Envoy's runtime settings. You need this to pause payments while your\n\

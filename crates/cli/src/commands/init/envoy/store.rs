@@ -8,12 +8,12 @@ use envoy_config::quotas::Quotas;
 use envoy_config::starter::{Memory, Preamble, RunSetting};
 use idempotency::config::QUOTA_RECORDS;
 use idempotency_insert::Survey;
-use idempotency_options::{StoreOptions, StoreSettings};
+use idempotency_options::{EMBEDDED, StoreOptions, StoreSettings};
 use idempotency_sql_store::ServerKind;
 use serde_json::json;
 
 use super::private;
-use super::section::{setting, unused_address};
+use super::section::unused_address;
 use crate::commands::init::{Args, MAX_RECORDS};
 use crate::exit::Failure;
 
@@ -47,7 +47,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
 
     // Envoy can neither speak to an SQL server nor ask Sentinels.
     if matches!(kind, Kind::Sql(_)) || options.sentinel.is_some() {
-        preamble.envoy.push(setting(
+        preamble.envoy.push(RunSetting::new(
             "store_service",
             json!(unused_address(
                 survey,
@@ -74,7 +74,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
         let about = "When the store reaches this size, requests with new keys get 503.";
         preamble
             .envoy
-            .push(setting("store_limit", json!(limit), about));
+            .push(RunSetting::new("store_limit", json!(limit), about));
         return Ok(preamble);
     }
 
@@ -83,7 +83,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
         Kind::Redis => preamble.quotas = Some(quotas(demand)?),
         // People monitor their disks, but not a counter inside the filter.
         Kind::Sql(ServerKind::Postgres) if args.has_unlimited_database() => {}
-        Kind::Sql(ServerKind::Postgres) => preamble.envoy.push(setting(
+        Kind::Sql(ServerKind::Postgres) => preamble.envoy.push(RunSetting::new(
             "store_limit",
             json!(format!("{}MiB", quotas(demand)?.database_mebibytes())),
             "When the store reaches this size, requests with new keys get 503. The size is calculated for one Envoy.\n\
@@ -106,10 +106,10 @@ fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
                 "--store and --redis both specify a store, so leave out one of them",
             ));
         }
-        (Some(word), []) if word == StoreSettings::EMBEDDED => {
+        (Some(word), []) if word == EMBEDDED => {
             let about = "Use the embedded store only for a trial. It keeps the records in the memory of one Envoy,\n\
                          so a retry runs again after a restart, or if it reaches another Envoy.";
-            return Ok((Kind::Embedded, setting("store", json!(word), about)));
+            return Ok((Kind::Embedded, RunSetting::new("store", json!(word), about)));
         }
         (Some(file), []) if !file.contains("://") => {
             return Err(Failure::usage(format!(
@@ -129,7 +129,7 @@ fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
 
     let about = "The store for the records. All your Envoys must use the same store.\n\
                  Don't put a password into this URL. Save it in a file, and set store_password_file to that file's path.";
-    Ok((kind, setting("store", value, about)))
+    Ok((kind, RunSetting::new("store", value, about)))
 }
 
 /// A value of `--redis` may have several addresses, and each may lack its scheme.
@@ -181,7 +181,7 @@ fn access(args: &Args) -> Result<Vec<RunSetting>, Failure> {
 
     Ok(values
         .into_iter()
-        .filter_map(|(name, value)| Some(setting(name, value?, "")))
+        .filter_map(|(name, value)| Some(RunSetting::new(name, value?, "")))
         .collect())
 }
 
