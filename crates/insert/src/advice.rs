@@ -1,13 +1,11 @@
 //! Warns where the result protects less than it could, although `validate` accepts it.
 
 use idempotency::config::{Config, OnAbandoned};
-use idempotency_lint::group_by_retry;
-use idempotency_manifest::Manifest;
-use idempotency_manifest::edit::Part;
+use idempotency_lint::{Code, Finding, group_by_retry};
+use idempotency_manifest::{File, Manifest, Node};
 use idempotency_model::envoy::{ConnectionManager, RouteTable};
 
 use crate::diagnostic::Diagnostic;
-use crate::listeners::lds_source;
 use crate::warnings::{Harm, Warnings};
 
 /// Warns of the store and of the rules under which a request can run again or be cancelled.
@@ -83,16 +81,18 @@ pub fn warn_of_listener(
     }
 }
 
-/// Warns of the listeners that Envoy discovers, which get no filter.
-pub fn discovered_listeners_warning(root: &Part) -> Option<Diagnostic> {
-    let source = lds_source(root)?;
+/// The finding that the listeners which Envoy discovers get no filter, if `bootstrap` has any.
+pub fn discovered_listeners(bootstrap: &File) -> Option<Finding> {
+    let documents = Node::parse_all(&String::from_utf8_lossy(&bootstrap.bytes)).ok()?;
+    let source = documents
+        .first()?
+        .at(&["dynamic_resources", "lds_config"])?;
 
-    Some(Diagnostic {
-        line: source.line(),
-        message: "the listeners from LDS get no filter, so every retry that goes through them runs again\n  -> if any \
-            of these listeners receives requests that a rule covers, move them to static_resources and remove \
-            lds_config, which ends this warning. If you can't move the listeners, see \
-            docs/reference/envoy.md#listeners-from-lds"
-            .to_owned(),
-    })
+    let problem =
+        "the listeners from LDS get no filter, so every retry that goes through them runs again";
+    let remedy = "if any of these listeners receives requests that a rule covers, move them to static_resources and \
+        remove lds_config. If you can't move the listeners, see docs/reference/envoy.md#listeners-from-lds";
+    let mut finding = Finding::needing_acceptance(Code::Bypassed, problem.into(), remedy.into());
+    finding.span = source.span();
+    Some(finding)
 }

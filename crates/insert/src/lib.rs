@@ -59,12 +59,13 @@ mod warnings;
 
 use envoy_config::blocks::Store;
 use envoy_config::snippet::Entries;
-use idempotency_lint::{Code, Finding};
+use idempotency_lint::{Code, Finding, is_allowed};
 use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Loaded, Node};
 use idempotency_model::envoy::{ConnectionManager, FilterPosition};
 
 pub use self::admin::AdminSettings;
+pub use self::advice::discovered_listeners;
 pub use self::chain::SHARED_METADATA_KEY;
 use self::detachment::{Detachment, Inputs};
 pub use self::diagnostic::{Diagnostic, Error};
@@ -189,8 +190,13 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
 
     let left_out = listeners::left_out_warning(&manifest, &managers, &bypass_lines);
     warnings.add(Harm::ChosenRisk, left_out);
-    let discovered = advice::discovered_listeners_warning(&document.root);
-    warnings.add(Harm::Unprotected, discovered);
+    if let Some(finding) = discovered_listeners(&source)
+        && !is_allowed(&finding, &file.name, insertion.allowed)
+    {
+        let warning = Diagnostic::at(finding.span.line, finding.describe());
+        unaccepted.push(validation::in_users_file(&finding, &file.name, &warning));
+        warnings.add(Harm::Unprotected, [warning]);
+    }
 
     diagnostic::sort_and_dedup(&mut changes);
     Ok(Inserted {

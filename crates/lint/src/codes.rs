@@ -57,7 +57,8 @@ codes! {
     Bypassed = "bypassed" {
         meaning: "Requests can reach your service without passing the filter. In an Envoy \
             configuration, a listener or a filter chain without the filter leads to a protected \
-            cluster. A route may also rewrite a path that no rule covers into a covered path. In a \
+            cluster. A route may also rewrite a path that no rule covers into a covered path. \
+            `init` and `protect` stop until you accept either, and also for listeners from LDS. In a \
             mesh, a Service has no waypoint, is headless, has only TCP or TLS ports, or another \
             Service selects its pods. Or a gateway's route sends a covered path to a protected \
             backend without the filter, because the route is not a target of the filter's policy, \
@@ -606,7 +607,7 @@ codes! {
             Then allow the finding.",
     }
     Rollout = "rollout" {
-        meaning: "A mesh resource has neither `on_abandoned: retain` nor a long enough drain time, so a \
+        meaning: "A mesh resource has `on_abandoned: takeover`, and no long enough drain time, so a \
             rollout can run a request twice.",
         remedy: "Set `on_abandoned: retain`, or a drain time above the longest request.",
     }

@@ -36,12 +36,12 @@ pub(crate) fn without_aof() -> Finding {
 
 /// For a Redis with a replica, to which Envoy connects itself.
 pub fn replica() -> Finding {
-    Finding::about_store(Code::StoreReplica, REPLICA.into(), REPLICA_REMEDY.into())
+    Finding::needing_acceptance(Code::StoreReplica, REPLICA.into(), REPLICA_REMEDY.into())
 }
 
 /// For a Redis with a replica behind the store service, whose arguments are unknown.
 pub(crate) fn replica_behind_service() -> Finding {
-    Finding::about_store(
+    Finding::needing_acceptance(
         Code::StoreReplica,
         REPLICA_BEHIND_SERVICE.into(),
         REPLICA_BEHIND_SERVICE_REMEDY.into(),
@@ -60,7 +60,7 @@ pub fn of_database(location: &Location, timeout: Duration) -> Result<Vec<Finding
             ASYNCHRONOUS_STANDBYS,
             ": ",
         )],
-        Standbys::Hidden => vec![Finding::about_store(
+        Standbys::Hidden => vec![Finding::needing_acceptance(
             code,
             HIDDEN_STANDBYS.into(),
             HIDDEN_STANDBYS_REMEDY.into(),
@@ -72,5 +72,5 @@ pub fn of_database(location: &Location, timeout: Duration) -> Result<Vec<Finding
 fn from_sentence(code: Code, server: &str, sentence: &str, separator: &str) -> Finding {
     let (problem, remedy) = sentence.split_once(separator).unwrap_or((sentence, ""));
 
-    Finding::about_store(code, format!("{server}: {problem}"), remedy.to_owned())
+    Finding::needing_acceptance(code, format!("{server}: {problem}"), remedy.to_owned())
 }

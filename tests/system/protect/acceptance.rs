@@ -23,6 +23,11 @@ pub const STRIPS_API: &str = r#"          http_filters:
                     handle:headers():replace(":path", path)
                   end
 "#;
+const ROUTES: &str = "              routes:\n";
+const REWRITES_API: &str = "              routes:
+              - match: { prefix: /api/ }
+                route: { cluster: shop, prefix_rewrite: / }
+";
 pub const LOOPBACK: &str = "address: 127.0.0.1, port_value: 10000";
 /// No test starts an Envoy with this listener.
 pub const PUBLIC: &str = "address: 0.0.0.0, port_value: 10000";
@@ -106,6 +111,39 @@ async fn accepting_uncertain_changes_accepts_no_certain_one() {
 
     let envoy = folder.start_envoy(&service).await;
     assert_replayed(&envoy, &service, Protocol::Http1, &payment, &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewrite_into_a_covered_path_is_refused_until_a_rule_covers_it() {
+    let redis = Redis::start().await;
+    let folder = on_redis(&redis);
+    folder.edit("envoy.yaml", ROUTES, REWRITES_API);
+    folder.assert_refused("protect", "bypassed", "cover /api/payments with a rule too");
+
+    let rule =
+        "rules:\n- { name: api, match: { path: { prefix: /api/payments } }, scope: shared }\n";
+    folder.edit(SETTINGS, "rules:\n", rule);
+    folder.run("protect").expect(0, "wrote protected.yaml");
+    assert_protects(&folder, "/api/payments").await;
+}
+
+#[test]
+fn listeners_from_lds_are_refused_unless_the_last_output_had_them() {
+    let folder = Folder::protected(&[REDIS]);
+    let discovering = "dynamic_resources: { lds_config: { ads: {} } }\nstatic_resources:";
+    folder.edit("envoy.yaml", "static_resources:", discovering);
+
+    let remedy = "move them to static_resources";
+    let refusal = folder.assert_refused("protect --offline", "bypassed", remedy);
+
+    folder
+        .run("protect --offline --allow bypassed")
+        .expect(0, "wrote");
+    folder.protect_offline().expect(0, "[bypassed]");
+
+    folder.accept(&refusal);
+    let ended = folder.protect_offline().expect(0, "protected.yaml");
+    assert!(!ended.err.contains("[bypassed]"), "{ended:#?}");
 }
 
 #[test]

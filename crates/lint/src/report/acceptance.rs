@@ -10,8 +10,8 @@ use super::{Finding, Severity};
 use crate::codes::Code;
 
 impl Finding {
-    /// A way in which a running store can lose records. No file has a line for it.
-    pub fn about_store(code: Code, problem: String, remedy: String) -> Self {
+    /// A risk that the linter doesn't find, such as a running store that can lose records.
+    pub fn needing_acceptance(code: Code, problem: String, remedy: String) -> Self {
         let mut finding = Self::new(Severity::Warning, code, ("", Span::NONE), problem, remedy);
         finding.needs_acceptance = true;
         finding

@@ -1,6 +1,7 @@
 //! The findings that the last output had already. `protect` only warns of those, because a refusal
 //! would keep a working gateway from its next start.
 
+use idempotency_insert::discovered_listeners;
 use idempotency_lint::{Code, Finding, findings};
 use idempotency_options::EnvoySection;
 
@@ -25,6 +26,7 @@ impl Known {
         };
 
         let mut found = findings(last.file.clone()).unwrap_or_default();
+        found.extend(discovered_listeners(&last.file));
         found.retain(|finding| finding.needs_acceptance);
         known.of_file = found.iter().map(identity).collect();
 

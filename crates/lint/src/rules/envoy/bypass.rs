@@ -138,12 +138,8 @@ fn report_manager(
          arrives there runs again",
         listener.title()
     );
-    report.warn(
-        Code::Bypassed,
-        (manager.path(), manager.span()),
-        message,
-        ADVICE,
-    );
+    let at = (manager.path(), manager.span());
+    report.warn_or_stop(true, Code::Bypassed, at, message, ADVICE.to_owned());
     true
 }
 
@@ -163,7 +159,8 @@ fn report_tcp_proxy(listener: Listener<'_>, protected: &Backends, report: &mut R
     );
     let advice = "give this listener an HTTP connection manager with the filter, or keep covered \
         requests out of it";
-    report.warn(Code::Bypassed, (listener.path(), span), message, advice);
+    let at = (listener.path(), span);
+    report.warn_or_stop(true, Code::Bypassed, at, message, advice.to_owned());
     true
 }
 

@@ -43,7 +43,8 @@ pub fn check(
                 .or_insert_with(|| RouteIndex::new(visited.host()));
             for rule in config.active_rules() {
                 if let Some(path) = uncovered_path(manifest, visited, host_routes, rule, config) {
-                    report.warn(
+                    report.warn_or_stop(
+                        true,
                         Code::Bypassed,
                         (&format!("{}{}", table.path, visited.path), route.span()),
                         format!(
