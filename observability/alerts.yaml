@@ -271,7 +271,7 @@ groups:
     labels: { severity: critical }
     annotations:
       summary: '{{ $labels.instance }} gave up writes to its store'
-      description: '{{ $value | printf "%.0f" }} writes were given up in 15 minutes. If they were completions, their retries run again.'
+      description: '{{ $value | printf "%.0f" }} writes were given up in 15 minutes. If they were completions, their retries get 424, or run again under on_abandoned takeover.'
       runbook_url: docs/runbooks/writes-lost.md
 
   - alert: IdempotencyExecutionMemoryFilling

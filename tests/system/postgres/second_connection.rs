@@ -42,7 +42,7 @@ fn create_sparse_table(postgres: &Postgres, store: &str) -> u64 {
 /// Starts `run` with a limit of which files of this size take `percent`.
 async fn shop_at(percent: u64, file_bytes: u64, store: &str) -> Shop {
     let limit = format!("--store-limit={}KiB", file_bytes * 100 / percent / 1024);
-    Shop::behind_run(store, &[&limit]).await
+    Shop::behind_run(store, &[&limit, "--same-application"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

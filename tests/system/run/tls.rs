@@ -10,7 +10,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersi
 use testkit::cli::Running;
 use testkit::files::read;
 use testkit::scratch::Scratch;
-use testkit::{Redis, Request, Tls, new_payment};
+use testkit::{PATIENCE, Redis, Request, Tls, new_payment, poll_until};
 
 /// A service with TLS whose certificate can be changed.
 struct Service {
@@ -134,7 +134,12 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
     assert_certificates_are_refused(&running, &service, &request, [&of_another, &untrusted]).await;
 
     *service.config.lock().unwrap() = presenting(&own);
-    let first = running.ask(&request).await;
+    // The short wait can end before the next probe is due.
+    let first = poll_until(PATIENCE, "the service is reached", async || {
+        let response = running.ask(&request).await;
+        (response.status != 503).then_some(response)
+    })
+    .await;
     assert!(
         first.ran() && running.ask(&request).await.replays(&first),
         "{first:?}"

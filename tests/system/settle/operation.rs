@@ -138,7 +138,8 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settle_waits_for_the_sqlite_file_and_follows_the_configuration() {
-    let (config, service) = (payments(), Service::start(|_, _| paid()).await);
+    let config = Config::payments(json!({"labels": ["key", "caller"], "on_abandoned": "takeover"}));
+    let service = Service::start(|_, _| paid()).await;
     let file = config.path("records.db");
     let settling = Settling::start(file.to_str().unwrap(), &config, &service).await;
     settling.wait_metric("store_up", 0).await;
