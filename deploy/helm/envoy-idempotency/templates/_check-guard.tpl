@@ -5,7 +5,9 @@
 {{- $values := .Values }}
 {{- $ownProxy := and (eq $values.target "envoy-gateway") (not $values.envoyGateway.createEnvoyProxy) }}
 {{- if not $values.detached }}
-  {{- if or $values.module.url $values.module.digest (ne ($values.module.tag | default .Chart.AppVersion) .Chart.AppVersion) -}}
+  {{- /* The chart's archive notes the digest of its own module. */}}
+  {{- $own := get (.Chart.Annotations | default dict | toJson | fromJson) "envoy-idempotency/module-digest" }}
+  {{- if or $values.module.url (ne ($values.module.digest | default $own) $own) (ne ($values.module.tag | default .Chart.AppVersion) .Chart.AppVersion) -}}
     without `detached`, a module of 0.11.0 or earlier lets the router retry, and the chart can't tell which one `module` names
   {{- end }}
 {{- else if eq $values.target "istio-waypoint" }}

@@ -10,6 +10,7 @@ mod cluster_checks;
 mod detached;
 pub mod helm;
 mod manual;
+mod packaged;
 mod prefix;
 mod rights;
 mod routes;

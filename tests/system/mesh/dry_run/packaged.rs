@@ -1,0 +1,51 @@
+//! The chart's archive pins its module by a digest, and knows that this module makes one attempt.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use testkit::files::project;
+
+use super::helm::{CHART, assert_refused, example, output, tool};
+use super::routes::server_with_cluster;
+
+const PACKAGE: &str = "import pathlib, sys, dist_chart
+chart, archive, digest = sys.argv[1:]
+pathlib.Path(archive).write_bytes(dist_chart.packaged_chart(pathlib.Path(chart), {'module': digest}))";
+
+#[test]
+fn a_route_that_retries_is_refused_only_with_another_module() {
+    let digest = |digit: &str| format!("sha256:{}", digit.repeat(64));
+    let folder = tempfile::tempdir().unwrap();
+    let archive = folder.path().join("chart.tgz");
+    let mut package = Command::new("python3");
+    package.current_dir(project("scripts"));
+    package.args(["-B", "-c", PACKAGE]).arg(project(CHART));
+    output(package.arg(&archive).arg(digest("1")), "").unwrap();
+
+    let server = server_with_cluster();
+    server.apply(&[json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute",
+        "metadata": {"name": "payments"},
+        "spec": {"parentRefs": [{"name": "eg"}], "rules": [{"retry": {"attempts": 2, "codes": [500]}}]},
+    })]);
+    let install = |values: Value| {
+        let mut helm = server.connected(tool("helm"));
+        helm.args(["template", "idempotency"]).arg(&archive);
+        helm.arg("--values").arg(example("envoy-gateway"));
+        helm.args(["--values", "-", "--dry-run=server"]);
+        output(&mut helm, &values.to_string())
+    };
+
+    assert!(install(json!({})).unwrap().contains(&digest("1")));
+
+    for module in [
+        json!({"digest": digest("2")}),
+        json!({"digest": "", "tag": "0.10.0"}),
+        json!({"url": "https://files.example/idempotency.wasm", "sha256": "0".repeat(64)}),
+    ] {
+        assert_refused(
+            install(json!({"module": module})),
+            "[route-retries@HTTPRoute/default/payments]",
+        );
+    }
+}
