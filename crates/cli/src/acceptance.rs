@@ -3,8 +3,16 @@
 //! The linter and the checks of the store mark those findings. Each error gives its safe remedy,
 //! and the last line gives the comments that accept the findings for good.
 
+use std::time::Duration;
+
 use idempotency_lint::{Code, Finding, accepting_comment, allowed_by_comments, is_allowed};
 use idempotency_manifest::File;
+use idempotency_options::Store;
+use idempotency_records::session::Session;
+use idempotency_runner::{RedisPrimaries, store_findings};
+
+/// The store need not exist yet, so nobody waits long for it.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the user has accepted, in the form of `--allow`.
 pub struct Acceptance(Vec<String>);
@@ -49,4 +57,19 @@ pub fn not_written(codes: &[Code], step: &str) -> String {
         message += &format!("\n  {}", accepting_comment(code.name()));
     }
     message
+}
+
+/// The ways in which a store can lose records, or `None` if it can't be asked.
+pub fn ask_store(store: &Store, is_behind_service: bool) -> Option<Vec<Finding>> {
+    match store {
+        Store::Unnamed => None,
+        Store::Redis(redis) => {
+            let session = Session::open(redis.session(STORE_TIMEOUT).ok()?).ok()?;
+            let primaries = RedisPrimaries::inspect(session).ok()?;
+            Some(primaries.all_findings(is_behind_service))
+        }
+        Store::Database(database) => {
+            store_findings::of_database(&database.location, STORE_TIMEOUT).ok()
+        }
+    }
 }

@@ -98,7 +98,8 @@ enabled: true
 # of Envoy Gateway, each upgrade lists routes and policies in all namespaces; with `routes`, only the first install
 # does.
 checkCluster: true
-# Runs `idempotency validate --strict` in a Job before each install and upgrade.
+# Runs `idempotency validate --strict` in a Job before each install and upgrade. With `checkCluster`, the Job of a first
+# install also refuses a store that can lose records, if it reaches that store from outside the mesh.
 checkFilter: true
 # The codes of the warnings that you have reviewed, for its `--allow`.
 # CODE@KIND/NAMESPACE/NAME accepts one for a single resource. For the code `config`, name the setting instead.
@@ -185,7 +186,7 @@ istio:
 envoyGateway:
   # The listeners that answer 503 to a covered request while the filter is missing. Without this, such a request runs unprotected.
   # Name the first valid listener of each port as NAMESPACE/GATEWAY/LISTENER, or with XDSNameSchemeV2 the port, as tcp-80.
-  # It needs `extensionApis.enableEnvoyPatchPolicy`.
+  # It needs `extensionApis.enableEnvoyPatchPolicy`. A first install without it needs `no-backstop` in `allowWarnings`.
   backstop: []
   # With `routes`: the namespace of the Gateway, if it isn't theirs.
   gatewayNamespace: ""

@@ -307,7 +307,11 @@ fn a_malformed_rule_is_left_to_validate() {
 #[test]
 fn only_a_release_that_enforces_has_a_backstop() {
     // Only the backstop has a statistic of this name.
-    let has_backstop = |role, values: &Value| render(role, values).contains("unseen.backstop");
+    let has_backstop = |role, values: &Value| {
+        let mut values = values.clone();
+        values["allowWarnings"] = json!(["scope-forgeable", "no-backstop"]);
+        render(role, &values).contains("unseen.backstop")
+    };
     // Envoy's regex engine, RE2, can't read this. A backstop with it would break the listener.
     let beyond_re2 = json!({"name": "word", "match": {"path": {"regex": r"/\<pay"}}});
 
@@ -323,6 +327,7 @@ fn only_a_release_that_enforces_has_a_backstop() {
         }
 
         // On Envoy Gateway, the values must also name the listeners.
+        values["envoyGateway"] = json!({"backstop": []});
         assert!(!has_backstop(Role::EnvoyGateway, &values), "{values}");
         values["envoyGateway"] = json!({"backstop": ["default/eg/http"]});
         assert_eq!(has_backstop(Role::EnvoyGateway, &values), is_wanted);

@@ -124,10 +124,12 @@ fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
         }
 
         let address = format!("{name}.{namespace}.svc.cluster.local.:{port}");
-        assert_eq!(
-            pod["spec"]["containers"][0]["args"],
-            json!(["wait-for-proxies", "--timeout=240s", address])
-        );
+        let mut arguments = vec!["wait-for-proxies", "--timeout=240s"];
+        if target == "envoy-gateway" {
+            arguments.push("--backstop=default/eg/http=idempotency_backstop_bca9c50f");
+        }
+        arguments.push(&address);
+        assert_eq!(pod["spec"]["containers"][0]["args"], json!(arguments));
         assert_eq!(pod["metadata"]["name"], name);
         // The waiting pod stays outside the mesh, whatever `podLabels` says.
         assert_eq!(

@@ -6,6 +6,8 @@ paths: [ /payments ]
 scope: [ { header: x-account-id } ]
 # Only if your authentication overwrites that header.
 allowWarnings: [ scope-forgeable ]
+# The first listener of each port, as NAMESPACE/GATEWAY/LISTENER.
+envoyGateway: { backstop: [ default/eg/http ] }
 redis:
   url: rediss://redis.example.com:6379
   passwordSecret: { name: redis }

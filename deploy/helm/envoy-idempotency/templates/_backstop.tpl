@@ -6,6 +6,11 @@ _coverage.tpl says which requests are covered.
 
 {{/* Why a release that enforces a rule has no backstop. Empty if it has one, or needs none. */}}
 {{- define "idempotency.backstopGap" -}}
+{{- if include "idempotency.isEnforcing" . }}{{ include "idempotency.backstopRemedy" . }}{{ end }}
+{{- end }}
+
+{{/* What the values need for a backstop, whether or not they enforce a rule yet. Empty if they lack nothing. */}}
+{{- define "idempotency.backstopRemedy" -}}
 {{- $rules := include "idempotency.coverageRules" . | fromJsonArray }}
 {{- $gap := "" }}
 {{- range $rules }}
@@ -16,7 +21,7 @@ _coverage.tpl says which requests are covered.
 {{- if and (eq .Values.target "envoy-gateway") (not .Values.envoyGateway.backstop) }}
   {{- $gap = "set `envoyGateway.backstop`" }}
 {{- end }}
-{{- if include "idempotency.isEnforcing" . }}{{ $gap }}{{ end }}
+{{- $gap }}
 {{- end }}
 
 {{/*

@@ -12,6 +12,10 @@ passes, because the release has them already.
 {{- if and .Values.redis.sentinel (not .Values.redis.minReplicas) }}
   {{- $_ := set $risks "store-replica" "Sentinel can promote a replica, but the store waits for none. After a failover, retries of the latest payments can run again. Set `redis.minReplicas` to the number of replicas" }}
 {{- end }}
+{{- /* Also in shadow mode, and without the filter: the step that enforces is an upgrade. */}}
+{{- with include "idempotency.backstopRemedy" . }}
+  {{- $_ := set $risks "no-backstop" (printf "There is no backstop. While the filter is missing, as after a failed pull of its module, payments run unprotected, and a retry runs them twice. To refuse them then, %s" .) }}
+{{- end }}
 {{- $refused := list }}
 {{- range $code, $risk := $risks }}
   {{- if not (has $code ($.Values.allowWarnings | default list)) }}

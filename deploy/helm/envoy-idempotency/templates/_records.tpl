@@ -37,18 +37,21 @@
 {{- end }}
 {{- end }}
 
-{{- define "idempotency.recordsMounts" -}}
+{{- define "idempotency.databaseMounts" -}}
 {{- $folder := ternary "/etc/redis" "/etc/postgres" (empty (include "idempotency.postgres" . | fromJson).url) }}
 {{- range $volume, $secret := include "idempotency.databaseSecrets" . | fromJson }}
 {{- if $secret }}
 - { name: {{ $volume }}, mountPath: {{ $folder }}/{{ $volume }}, readOnly: true }
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- define "idempotency.recordsMounts" -}}
+{{- include "idempotency.databaseMounts" . }}
 - { name: records, mountPath: /etc/idempotency, readOnly: true }
 {{- end }}
 
-{{/* The pod needs idempotency.recordsAnnotations. */}}
-{{- define "idempotency.recordsVolumes" -}}
+{{- define "idempotency.databaseVolumes" -}}
 {{- range $volume, $secret := include "idempotency.databaseSecrets" . | fromJson }}
 {{- if and $secret (eq $volume "password") }}
 {{- /* The Secret of an operator such as CloudNativePG has further keys. */}}
@@ -58,6 +61,11 @@
 - { name: {{ $volume }}, secret: { secretName: {{ quote $secret }} } }
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* The pod needs idempotency.recordsAnnotations. */}}
+{{- define "idempotency.recordsVolumes" -}}
+{{- include "idempotency.databaseVolumes" . }}
 - name: records
   downwardAPI:
     items:

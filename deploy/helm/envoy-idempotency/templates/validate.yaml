@@ -1,4 +1,6 @@
-{{- if and .Values.enabled .Values.checkFilter }}
+{{- /* Only with a cluster is an install a first one: Argo CD renders each upgrade as an install, and runs the hook. */}}
+{{- $checksStore := and .Release.IsInstall .Values.checkCluster (include "idempotency.hasCluster" .) }}
+{{- if and .Values.checkFilter (or .Values.enabled $checksStore) }}
 # A control plane accepts any plugin configuration. Only Envoy would find a mistake, with requests waiting.
 apiVersion: batch/v1
 kind: Job
@@ -22,6 +24,7 @@ spec:
       {{- include "idempotency.pod" . | nindent 6 }}
       restartPolicy: Never
       containers:
+      {{- if .Values.enabled }}
       - name: validate
         {{- include "idempotency.container" . | nindent 8 }}
         args:
@@ -36,14 +39,41 @@ spec:
         # The Job sees no routes. The guide lists what to check in them.
         - --allow=direct-unchecked
         {{- end }}
-        {{- range .Values.allowWarnings }}
+        {{- /* Only the chart has that code. */}}
+        {{- range without (.Values.allowWarnings | default list) "no-backstop" }}
         - {{ print "--allow=" . | quote }}
         {{- end }}
         - /etc/idempotency/filter.json
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - { name: filter, mountPath: /etc/idempotency, readOnly: true }
+      {{- end }}
+      {{- if $checksStore }}
+      - name: check-store
+        {{- include "idempotency.container" . | nindent 8 }}
+        args:
+        - serve-store
+        - --check
+        {{- range include "idempotency.databaseArguments" . | fromJsonArray }}
+        - {{ quote . }}
+        {{- end }}
+        {{- with .Values.redis.minReplicas }}
+        - --min-replicas={{ . }}
+        {{- end }}
+        {{- range .Values.allowWarnings }}
+        - {{ print "--allow=" . | quote }}
+        {{- end }}
+        env:
+        {{- include "idempotency.databaseVariables" . | trim | nindent 8 }}
+        terminationMessagePolicy: FallbackToLogsOnError
+        {{- with include "idempotency.databaseMounts" . | trim }}
+        volumeMounts: {{- . | nindent 8 }}
+        {{- end }}
+      {{- end }}
       volumes:
+      {{- with and $checksStore (include "idempotency.databaseVolumes" . | trim) }}
+      {{- . | nindent 6 }}
+      {{- end }}
       - name: filter
         downwardAPI:
           items:

@@ -3,7 +3,8 @@
 use serde_json::json;
 use testkit::files::{files, project};
 
-use super::helm::{CHART, assert_refused, helm, output, render, tool};
+use super::helm::{CHART, assert_refused, helm, output, render, resources, tool};
+use super::values::validated;
 
 const TARGET: &str = "istio-sidecar";
 
@@ -33,6 +34,37 @@ fn a_first_install_is_refused_until_its_risk_is_accepted() {
         values["allowWarnings"] = json!([code]);
         render(TARGET, &values.to_string()).unwrap();
     }
+}
+
+/// The guide installs without the filter and in shadow mode, and enforces by an upgrade.
+#[test]
+fn a_first_install_without_a_backstop_is_refused_and_an_upgrade_passes() {
+    let target = "envoy-gateway";
+
+    for mut values in [
+        json!({}),
+        json!({"enabled": false, "filter": {"defaults": {"mode": "shadow"}}}),
+    ] {
+        values["envoyGateway"] = json!({"backstop": []});
+        assert_refused(
+            render(target, &values.to_string()),
+            "set `envoyGateway.backstop`. [no-backstop]\nOnce you have made sure",
+        );
+
+        let mut upgrade = helm("template", target);
+        upgrade.arg("--is-upgrade").env("KUBECONFIG", "/dev/null");
+        output(&mut upgrade, &values.to_string()).unwrap();
+    }
+}
+
+/// With `mergeGateways`, or without the right to patch, a user can't have a backstop.
+#[test]
+fn an_accepted_lack_of_a_backstop_passes_the_hook_too() {
+    let values = json!({
+        "envoyGateway": {"backstop": []}, "allowWarnings": ["scope-forgeable", "no-backstop"],
+    });
+
+    validated(&resources("envoy-gateway", &values.to_string())).unwrap();
 }
 
 #[test]

@@ -18,8 +18,11 @@ const HTTP: &str = "default/eg/http";
 
 /// The chart's values with a backstop on these listeners.
 fn values(listeners: &[&str]) -> String {
-    json!({"detached": true, "routeTable": HTTP, "envoyGateway": {"backstop": listeners}})
-        .to_string()
+    json!({
+        "detached": true, "routeTable": HTTP, "envoyGateway": {"backstop": listeners},
+        "allowWarnings": ["scope-forgeable", "no-backstop"],
+    })
+    .to_string()
 }
 
 /// Writes the settings of Envoy Gateway's controller, which the chart reads.

@@ -15,6 +15,7 @@ mod prefix;
 mod rights;
 mod routes;
 mod settings;
+mod store;
 mod values;
 
 use std::io::Write;

@@ -50,9 +50,10 @@ fn the_released_values_give_a_valid_filter_with_the_same_rules() {
     );
 
     for (target, values) in cases {
-        // Changed on purpose in 0.12.0: a first install must accept a header as the scope.
+        // Changed on purpose in 0.12.0: a first install must accept a header as the scope, and a
+        // missing backstop.
         let mut values: Value = serde_json::from_str(values).unwrap();
-        values["allowWarnings"] = json!(["scope-forgeable"]);
+        values["allowWarnings"] = json!(["scope-forgeable", "no-backstop"]);
 
         let filter = validated(&resources(target, &values.to_string())).unwrap();
         assert_eq!(

@@ -1,22 +1,16 @@
 //! Keeps `init` from writing settings with a finding that the user must accept, as far as it can see
 //! the cause.
 
-use std::time::Duration;
-
 use idempotency::config::Config;
 use idempotency_lint::{Code, Finding, accepting_comment, run_warnings};
 use idempotency_manifest::File;
-use idempotency_options::{Client, ConfigFile, EnvoySection, Given, Settings, Store};
-use idempotency_records::session::Session;
-use idempotency_runner::{RedisPrimaries, store_findings};
+use idempotency_options::{Client, ConfigFile, EnvoySection, Given, Settings};
 
-use crate::acceptance::{self, Acceptance};
+use crate::acceptance::{self, Acceptance, ask_store};
 use crate::exit::Failure;
 use crate::generated::protected::add_filter;
 use crate::last_output::notes::Notes;
 
-/// The store need not exist yet, so `init` doesn't wait long for it.
-const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 const CODES: [&str; 5] = [
     Code::RequestChanged.name(),
     Code::ScopeForgeable.name(),
@@ -85,7 +79,7 @@ fn for_own_envoy(settings: &ConfigFile, section: &EnvoySection) -> Result<Vec<Fi
     }
     if let Ok(store) = section.store.store(&section.folder) {
         let is_behind_service = !section.store.is_reached_directly();
-        findings.extend(ask(&store, is_behind_service).unwrap_or_default());
+        findings.extend(ask_store(&store, is_behind_service).unwrap_or_default());
     }
 
     let acceptance = Acceptance::new(&[], &[&settings.file, &bootstrap]);
@@ -94,7 +88,7 @@ fn for_own_envoy(settings: &ConfigFile, section: &EnvoySection) -> Result<Vec<Fi
 
 fn for_run(file: &ConfigFile, config: &Config) -> Result<Vec<Finding>, Failure> {
     let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
-    let mut findings = ask(&settings.store, false).unwrap_or_default();
+    let mut findings = ask_store(&settings.store, false).unwrap_or_default();
 
     if let Ok(proxy) = settings.proxy() {
         findings.extend(run_warnings(
@@ -105,19 +99,4 @@ fn for_run(file: &ConfigFile, config: &Config) -> Result<Vec<Finding>, Failure> 
         )?);
     }
     Ok(Acceptance::new(&[], &[&file.file]).missing_for(findings))
-}
-
-/// `None` if the store can't be asked. `protect` and `run` ask it again.
-fn ask(store: &Store, is_behind_service: bool) -> Option<Vec<Finding>> {
-    match store {
-        Store::Unnamed => None,
-        Store::Redis(redis) => {
-            let session = Session::open(redis.session(STORE_TIMEOUT).ok()?).ok()?;
-            let primaries = RedisPrimaries::inspect(session).ok()?;
-            Some(primaries.all_findings(is_behind_service))
-        }
-        Store::Database(database) => {
-            store_findings::of_database(&database.location, STORE_TIMEOUT).ok()
-        }
-    }
 }

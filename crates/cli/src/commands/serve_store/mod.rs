@@ -1,5 +1,6 @@
 //! `idempotency serve-store`: the arguments, the log and the signals of the store service.
 
+mod check;
 mod target;
 
 use std::io::{self, Write as _};
@@ -74,11 +75,22 @@ pub struct Args {
     /// connections.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     max_connection_age: Duration,
+    /// Serve nothing, and exit with 1 if the store of --store or --redis can lose records. A store
+    /// that can't be asked passes. The Helm chart runs this before a first install.
+    #[arg(long, conflicts_with = "config")]
+    check: bool,
+    /// With --check, accept the finding with this code. May be repeated.
+    #[arg(long, value_name = "CODE", requires = "check")]
+    allow: Vec<String>,
     #[command(flatten)]
     store: StoreArgs,
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    if args.check {
+        return check::run(args, output);
+    }
+
     let flags = Flags {
         config: args.config.as_deref(),
         listen: args.listen,

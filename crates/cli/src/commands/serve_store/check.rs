@@ -1,0 +1,45 @@
+//! `serve-store --check`: whether the store can lose records, for the chart's first install.
+
+use idempotency_lint::{Code, Finding};
+use idempotency_options::{Client, Given, Settings, Store};
+
+use super::Args;
+use crate::acceptance::{Acceptance, ask_store};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+const WAIT_FOR_REPLICAS: &str = "set --min-replicas, or the chart's redis.minReplicas, to the number of \
+    replicas (docs/reference/redis.md#replicas)";
+const HOW_TO_ACCEPT: &str = "Follow the advice above. If you are sure that a finding does no harm in your case, \
+    pass --allow CODE, or add the code in brackets to the chart's allowWarnings";
+
+pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let store = Settings::resolve(&Given::from(&args.store), None, Client::Service)?.store;
+    if matches!(store, Store::Unnamed) {
+        return Err(Failure::usage("--check needs --store or --redis"));
+    }
+
+    // A user may install the store together with the chart.
+    let Some(mut findings) = ask_store(&store, true) else {
+        output.warn("the store can't be asked, so nothing was checked");
+        return Ok(Exit::Ok);
+    };
+
+    if matches!(store, Store::Redis(_)) {
+        findings.retain(|finding| finding.code != Code::StoreReplica || args.min_replicas == 0);
+        for finding in &mut findings {
+            if finding.code == Code::StoreReplica {
+                WAIT_FOR_REPLICAS.clone_into(&mut finding.advice);
+            }
+        }
+    }
+
+    let refused = Acceptance::new(&args.allow, &[]).missing_for(findings);
+    if refused.is_empty() {
+        return Ok(Exit::Ok);
+    }
+
+    let mut lines: Vec<String> = refused.iter().map(Finding::describe).collect();
+    lines.push(HOW_TO_ACCEPT.to_owned());
+    Err(Failure::findings(lines.join("\n")))
+}
