@@ -39,7 +39,11 @@ impl Database {
         settings: Option<&Path>,
     ) -> Result<Self, Error> {
         let location = options.location.clone();
-        let marker = store_marker(&location, settings.and_then(Path::parent));
+        // Settings from standard input have no folder.
+        let folder = settings
+            .filter(|file| file.is_file())
+            .and_then(Path::parent);
+        let marker = store_marker(&location, folder);
         let size_limit = options.size_limit;
         let Opened {
             engine,
@@ -94,13 +98,30 @@ impl Drop for Database {
 /// in the state folder if there are no settings or their folder is read-only.
 pub fn store_marker(location: &Location, settings_folder: Option<&Path>) -> Marker {
     let address = location.to_string();
-    let digest = digest(address.as_bytes());
-    let name = format!(".idempotency-store-{digest:.MARKER_DIGITS$}");
+    let place = |folder: &Path, address: &str| {
+        let digest = digest(address.as_bytes());
+        std::path::absolute(folder.join(format!(".idempotency-store-{digest:.MARKER_DIGITS$}")))
+            .ok()
+    };
 
-    let folders = settings_folder
-        .map(Path::to_owned)
-        .into_iter()
-        .chain(state_folder());
-    let places = folders.filter_map(|folder| std::path::absolute(folder.join(&name)).ok());
-    Marker::new(address, places.collect())
+    let beside_settings = settings_folder.and_then(|folder| {
+        let relative = relative_address(location, folder);
+        place(folder, relative.as_deref().unwrap_or(&address))
+    });
+    let in_state_folder = state_folder().and_then(|folder| place(&folder, &address));
+    Marker::new(
+        address,
+        beside_settings.into_iter().chain(in_state_folder).collect(),
+    )
+}
+
+/// The path of a file below `folder`, which stays the same if that folder is copied or moved.
+fn relative_address(location: &Location, folder: &Path) -> Option<String> {
+    let Location::File(path) = location else {
+        return None;
+    };
+
+    // The folder may be the empty path.
+    let folder = std::path::absolute(Path::new(".").join(folder)).ok()?;
+    Some(path.strip_prefix(folder).ok()?.display().to_string())
 }

@@ -153,10 +153,16 @@ impl Location {
             Self::File(path) if marker.exists() && !path.exists() => {
                 await_lost_file(path, size_limit, marker)
             }
+            Self::File(path) if marker.exists() && is_empty(path) => Err(marker.emptied(path)),
             Self::File(path) => serve_file(path, purpose, size_limit, &marker),
             Self::Postgres(server) => serve_postgres(server, purpose, size_limit, marker),
         }
     }
+}
+
+fn is_empty(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|found| found.is_file() && found.len() == 0)
 }
 
 /// Locks the file, creates it if `purpose` allows that, and starts its engine.

@@ -27,18 +27,21 @@ impl Marker {
         }
     }
 
-    pub(crate) fn exists(&self) -> bool {
+    pub fn exists(&self) -> bool {
         self.files().next().is_some()
     }
 
-    /// Writes the file unless it exists. The error is a risk of the store, as a sentence about "it".
+    /// Makes sure that the first place that can have the file has it. The error is a risk of the store, as a sentence about "it".
     pub(crate) fn write(&self) -> Result<(), String> {
-        let Some(places) = self.places.as_ref().filter(|_| !self.exists()) else {
+        let Some(places) = &self.places else {
             return Ok(());
         };
 
         let mut failures = Vec::new();
         for path in places {
+            if path.exists() {
+                return Ok(());
+            }
             match write_durably(path, &self.address) {
                 Ok(()) => return Ok(()),
                 Err(error) => failures.push(format!(" {}: {}.", path.display(), error.kind())),
@@ -54,14 +57,31 @@ impl Marker {
 
     /// The error for a store that is gone. `remedy` says how to get the records back.
     pub(crate) fn loss(&self, what: &str, remedy: &str) -> Error {
-        let files: Vec<String> = self.files().map(|path| quoted(path)).collect();
-
         Error::unavailable(format!(
             "{}: {what} is gone, and with an empty one, retries of earlier requests would run again. {remedy} \
-             (docs/deploy/sql.md#backup-and-restore). To accept the loss instead, run `rm {}`",
+             (docs/deploy/sql.md#backup-and-restore). {}",
             self.address,
-            files.join(" ")
+            self.how_to_accept(None)
         ))
+    }
+
+    /// The error for an SQLite file that has lost its content.
+    pub(crate) fn emptied(&self, file: &Path) -> Error {
+        Error::invalid(format!(
+            "{} is empty: restore it, or retries of earlier requests would run again. {}",
+            file.display(),
+            self.how_to_accept(Some(file))
+        ))
+    }
+
+    /// `remains` is what is left of the store.
+    fn how_to_accept(&self, remains: Option<&Path>) -> String {
+        let files = remains
+            .into_iter()
+            .chain(self.files().map(PathBuf::as_path));
+        let files: Vec<String> = files.map(quoted).collect();
+
+        format!("To accept the loss instead, run `rm {}`", files.join(" "))
     }
 
     fn files(&self) -> impl Iterator<Item = &PathBuf> {

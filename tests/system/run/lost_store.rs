@@ -4,7 +4,7 @@ use std::fs;
 
 use testkit::cli::Running;
 use testkit::process::STATE_HOME;
-use testkit::{Postgres, Response, START_PATIENCE, poll_until};
+use testkit::{Postgres, Process, Response, START_PATIENCE, poll_until};
 
 use super::refused_starts::{Gateway, payment, stop};
 
@@ -95,6 +95,45 @@ async fn a_file_that_is_gone_gets_503_until_it_is_back_or_given_up() {
     let running = start_without_store(&gateway, IN_FILE).await;
     accept_loss(&running.output());
     assert!(pay(&running, "second").await.ran());
+    assert!(running.ask(&payment("second")).await.is_replay());
+    assert_eq!(gateway.service.executions_of("second"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_moved_folder_still_knows_that_it_has_had_a_file() {
+    let gateway = Gateway::new().await;
+    let (old, new) = (
+        gateway.folder.path().join("old"),
+        gateway.folder.path().join("new"),
+    );
+    fs::create_dir(&old).unwrap();
+    gateway.init("old/idempotency.yaml").expect(0, "wrote");
+
+    let mut command = gateway.command("");
+    command.current_dir(&old);
+    let running = Running::from_command(command).await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    fs::rename(&old, &new).unwrap();
+    fs::remove_file(new.join("records.db")).unwrap();
+    start_without_store(&gateway, "--config new/idempotency.yaml").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_command_gives_up_a_file_that_is_empty() {
+    let gateway = Gateway::new().await;
+    let running = gateway.start(IN_FILE).await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    gateway.folder.put("records.db", "");
+    let mut refused = Process::start(gateway.command(IN_FILE), gateway.folder.put("run.log", ""));
+    assert_eq!(refused.exit_code().await, Some(2));
+    accept_loss(&refused.output());
+
+    let running = gateway.start(IN_FILE).await;
+    assert!(running.ask(&payment("second")).await.ran());
     assert!(running.ask(&payment("second")).await.is_replay());
     assert_eq!(gateway.service.executions_of("second"), 1);
 }
