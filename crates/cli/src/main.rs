@@ -10,6 +10,7 @@ mod capacity;
 mod commands;
 mod config_file;
 mod confirm;
+mod default_file;
 mod drain_report;
 mod exit;
 mod generated;

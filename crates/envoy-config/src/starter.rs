@@ -83,6 +83,8 @@ pub struct Preamble {
     pub namespace: Option<String>,
     /// Such listeners may lead to different services, so the port counts in the fingerprint.
     pub has_several_listeners: bool,
+    /// Whether the store may have records of `run` with flags, which compares bodies byte by byte.
+    pub has_records_of_flags: bool,
 }
 
 /// The embedded store.

@@ -42,3 +42,4 @@ pub use self::proxy::{Proxy, Tokens};
 pub use self::resolved::Settings;
 pub use self::store::{Client, Database, RedisLogin, RedisStore, Store};
 pub use self::values::{parse_duration, parse_local};
+pub use self::write::DEFAULT_FILE;

@@ -13,7 +13,7 @@ use crate::options::{Given, Handling, LISTEN, RebasePath, StoreArgs, StoreOption
 use crate::store::{Client, Store};
 
 /// The file of `init --upstream`.
-const DEFAULT_FILE: &str = "records.db";
+pub const DEFAULT_FILE: &str = "records.db";
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
 
 impl Given {

@@ -53,6 +53,85 @@ async fn the_records_outlast_a_restart_and_each_upstream_has_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn localhost_and_its_address_share_their_records() {
+    let (service, state) = (FakeService::start().await, Scratch::new());
+    let (key, payment) = new_payment("/payments");
+
+    for host in ["127.0.0.1", "localhost"] {
+        let upstream = format!("http://{host}:{}", service.addr().port());
+        let running = Running::start_with(&upstream, &[SCOPE], |command| {
+            command.env(STATE_HOME, state.path());
+        })
+        .await;
+        assert_eq!(running.ask(&payment).await.status, 200);
+        stop(running).await;
+    }
+
+    assert_eq!(service.executions_of(&key), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_keeps_the_records_of_the_flags() {
+    let (service, state) = (FakeService::start().await, Scratch::new());
+    let options = [SCOPE, "--path=/payments"];
+    let (key, payment) = new_payment("/payments");
+    let payment = payment.json(&json!({"amount": 1200}));
+    let (odd_key, odd_payment) = new_payment("//payments");
+
+    let running = start(&service, &state, &options).await;
+    let first = running.ask(&payment).await;
+    assert!(running.ask(&odd_payment).await.ran());
+    stop(running).await;
+
+    let upstream = url(&service);
+    let init = |more: &[&str]| {
+        Cli::new(&[&["init", "--upstream", &upstream], &options[..], more].concat())
+            .env(STATE_HOME, state.path())
+            .current_dir(state.path())
+            .run()
+    };
+    init(&[]).expect(0, "`run` has kept this upstream's records there");
+
+    let running = start(&service, &state, &["--config=idempotency.yaml"]).await;
+    assert!(running.ask(&payment).await.replays(&first));
+    // The flags normalize a path, and the file doesn't.
+    assert_eq!(running.ask(&odd_payment).await.status, 422);
+    assert_eq!(
+        (service.executions_of(&key), service.executions_of(&odd_key)),
+        (1, 1)
+    );
+
+    // Between two files with records, only the user can choose.
+    state.put("records.db", "");
+    init(&["--force"]).expect(4, "pass --store with the one");
+    init(&["--force", "--store=records.db"]).expect(0, "wrote");
+}
+
+#[test]
+fn init_gives_shadow_the_url_of_the_metrics() {
+    for (option, port) in [
+        ("--listen=0", 9090),
+        ("--admin-listen=127.0.0.1:9091", 9091),
+    ] {
+        let folder = Scratch::new();
+
+        Cli::new(&[
+            "init",
+            "--upstream=127.0.0.1:1",
+            "--mode=shadow",
+            SCOPE,
+            option,
+        ])
+        .current_dir(folder.path())
+        .run()
+        .expect(
+            0,
+            &format!("`idempotency shadow http://127.0.0.1:{port}/metrics`"),
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_names_no_store_keeps_its_records_too() {
     let (service, state) = (FakeService::start().await, Scratch::new());
     let file = state.put(

@@ -53,7 +53,10 @@ defaults:
   {% include "starter/port.yaml" %}
   {%- if compares_values %}
   # A retry may encode the same {% if has_grpc %}gRPC message, {% endif %}JSON, form or upload differently.
-  fingerprint: { authority: {{ head.authority() }}, body: { as: value } }
+  {%- if head.has_records_of_flags %}
+  # `previous` fits the records that `run` has stored without this file. You can remove it once they have expired.
+  {%- endif %}
+  fingerprint: { authority: {{ head.authority() }}, body: { as: value }{% if head.has_records_of_flags %}, previous: [{ authority: host }]{% endif %} }
   {%- else %}
   fingerprint: { authority: {{ head.authority() }} }
   {%- endif %}

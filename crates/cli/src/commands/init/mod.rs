@@ -2,6 +2,7 @@
 //! recipes, as a file to edit.
 
 mod acceptance;
+mod earlier_records;
 mod ejection;
 mod envoy;
 mod namespace;
@@ -41,8 +42,6 @@ const NO_QUOTAS: &str = "These settings have no size limit and no quotas for Pos
                          line such as `store_limit: 10GiB` to the section `envoy`.";
 const NEEDS_KEYS: &str = "These settings are enforced from the start, so a payment without an Idempotency-Key header will get \
                           400. If you have live traffic, watch it first: add the line `mode: shadow` to `defaults`.";
-const ONLY_WATCHES: &str = "In shadow mode, the filter protects nothing, so a retry still runs again. Once `idempotency shadow` \
-                            passes, change `mode` to `enforce`.";
 const SHARED_RECORDS: &str = "These listeners share their records, so a request that uses a key again on another port gets 422. \
                               If they lead to different services, such as a sandbox and production, each needs its own keys. \
                               To separate them, add `{ property: [destination, port] }` to the list `scope` before the first \
@@ -57,6 +56,7 @@ const SHARED_RECORDS: &str = "These listeners share their records, so a request 
 /// To let `idempotency run` start an Envoy in front of your service, pass --upstream. The file then
 /// also contains the options of `run`, so the other subcommands need no flags when you run them in
 /// the file's folder. Unless you pass --store, the records are kept in records.db in that folder.
+/// If `run` already has a file of its own for this upstream, they stay in that file.
 ///
 /// With neither --envoy nor --upstream, you get a file for `run --config` or `envoy-snippet`.
 ///
@@ -175,7 +175,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         yaml.clone()
     } else {
         output_file::write(args, &yaml)?;
-        next_steps(args, &rules, &config, &name)
+        next_steps(args, &rules, &config, &name)?
     };
 
     if args.proxy.settle.is_some() {
@@ -198,8 +198,13 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// What to tell the user after the file `name` was written.
-fn next_steps(args: &Args, rules: &Rules, config: &Config, name: &str) -> String {
+fn next_steps(args: &Args, rules: &Rules, config: &Config, name: &str) -> Result<String, Failure> {
     let mut lines = vec![format!("wrote {name}")];
+    lines.extend(
+        earlier_records::find(args)?
+            .as_deref()
+            .map(earlier_records::describe),
+    );
     if rules.has_webhooks() && args.is_in_memory() {
         lines.push(recipe::NEEDS_STORE.to_owned());
     }
@@ -210,7 +215,7 @@ fn next_steps(args: &Args, rules: &Rules, config: &Config, name: &str) -> String
             .filter_map(|path| describe_prefix(path)),
     );
     if args.is_shadow() {
-        lines.push(ONLY_WATCHES.to_owned());
+        lines.push(describe_shadow_mode(args));
     } else if refuses_payments_without_key(config, rules) {
         lines.push(NEEDS_KEYS.to_owned());
     }
@@ -224,7 +229,23 @@ fn next_steps(args: &Args, rules: &Rules, config: &Config, name: &str) -> String
         lines.push(OWN_NAMESPACE.to_owned());
     }
     lines.push(format!("next: {}\n", args.next_command(name)));
-    lines.join("\n")
+    Ok(lines.join("\n"))
+}
+
+/// `shadow` finds only the user's own Envoy without a URL.
+fn describe_shadow_mode(args: &Args) -> String {
+    let check = match (&args.envoy, &args.proxy.admin_listen) {
+        (Some(_), _) => "Once `idempotency shadow`".to_owned(),
+        (None, Some(address)) => format!("Once `idempotency shadow http://{address}/metrics`"),
+        (None, None) => "Pass `--admin-listen 127.0.0.1:9090` to `run`. Once `idempotency shadow \
+                         http://127.0.0.1:9090/metrics`"
+            .to_owned(),
+    };
+
+    format!(
+        "In shadow mode, the filter protects nothing, so a retry still runs again. {check} passes, change `mode` to \
+         `enforce`."
+    )
 }
 
 /// A webhook's sender always gives its key.
@@ -372,8 +393,10 @@ impl Args {
             )));
         }
 
+        let earlier_file = earlier_records::find(self)?;
         Ok(Preamble {
-            run: self.run_settings(is_inline)?,
+            run: self.run_settings(is_inline, earlier_file.as_deref())?,
+            has_records_of_flags: earlier_file.is_some(),
             memory: self.is_in_memory().then_some(memory),
             is_shadow: self.is_shadow(),
             namespace: self.namespace.name.clone(),
@@ -381,8 +404,12 @@ impl Args {
         })
     }
 
-    /// Turns the options into the settings under `run`.
-    fn run_settings(&self, is_inline: bool) -> Result<Vec<RunSetting>, Failure> {
+    /// Turns the options into the settings under `run`. `earlier_file` becomes the store.
+    fn run_settings(
+        &self,
+        is_inline: bool,
+        earlier_file: Option<&Path>,
+    ) -> Result<Vec<RunSetting>, Failure> {
         if !self.has_run() {
             return Ok(Vec::new());
         }
@@ -397,11 +424,14 @@ impl Args {
             timeout,
             ..Handling::default()
         };
-        let given = Given {
+        let mut given = Given {
             proxy: self.proxy.clone(),
             store: self.store.clone(),
             handling,
         };
+        if let Some(file) = earlier_file {
+            given.store.options.store = Some(file.to_string_lossy().into_owned());
+        }
         Ok(given.write(|path| self.path_for_file(path))?)
     }
 

@@ -7,13 +7,13 @@ use envoy_config::address::Address;
 use idempotency_options::{ConfigFile, Given, RunSection, Settings, Store};
 use serde_json::Value;
 
+use crate::default_file;
 use crate::exit::Failure;
 
 const REMEDY: &str = "pass --store with a file in a folder that outlasts a restart. For a trial, `--store embedded` keeps \
                       the records in memory, so a retry runs again after a restart";
 
-/// Adds the file of the upstream to `given`, unless a flag, a variable or `file` names a store. Each
-/// upstream has its own, or one service's client could get the response of another service.
+/// Adds the file of the upstream to `given`, unless a flag, a variable or `file` names a store.
 pub fn add(given: &mut Given, file: &ConfigFile) -> Result<(), Failure> {
     // Any other option of a store is for one that the user means to name.
     let options = given.store.options.given();
@@ -44,8 +44,7 @@ pub fn add(given: &mut Given, file: &ConfigFile) -> Result<(), Failure> {
             ))
         })?;
 
-    let host = upstream.host.to_lowercase();
-    let path = folder.join(format!("records_{host}_{}.db", upstream.port));
+    let path = folder.join(default_file::name(&upstream));
     given.store.options.store = Some(path.to_string_lossy().into_owned());
     Ok(())
 }

@@ -1,0 +1,56 @@
+//! Keeps the records of `run` with flags when the user goes on to a file.
+
+use std::path::{Path, PathBuf};
+
+use envoy_config::address::Address;
+use idempotency_options::DEFAULT_FILE;
+use idempotency_runner::{state_folder, store_marker};
+use idempotency_sql_store::Location;
+
+use super::Args;
+use crate::default_file;
+use crate::exit::Failure;
+
+/// Returns the file in which `run` has kept this upstream's records, unless the user names a store.
+/// Fails if the folder of the settings has records too, since either choice would lose some.
+pub fn find(args: &Args) -> Result<Option<PathBuf>, Failure> {
+    let Some(file) = file_of_flags(args).filter(|file| has_had_records(file, None)) else {
+        return Ok(None);
+    };
+
+    let beside = args.file.with_file_name(DEFAULT_FILE);
+    if has_had_records(&beside, args.file.parent()) {
+        return Err(Failure::refused(format!(
+            "nothing was written, because both {} and {} have been used for records\n  -> pass --store with the one \
+             that was used last. Retries of the requests in the other one run again",
+            beside.display(),
+            file.display()
+        )));
+    }
+    Ok(Some(file))
+}
+
+/// What to tell the user whose settings got this file as their store.
+pub fn describe(file: &Path) -> String {
+    format!(
+        "The store is {}, because `run` has kept this upstream's records there. With another store, retries of \
+         earlier requests would run again.",
+        file.display()
+    )
+}
+
+fn file_of_flags(args: &Args) -> Option<PathBuf> {
+    if args.store.is_named() || args.store.is_embedded() {
+        return None;
+    }
+
+    let upstream = Address::parse_upstream(args.proxy.upstream.as_ref()?).ok()?;
+    Some(state_folder()?.join(default_file::name(&upstream)))
+}
+
+/// A lost file counts too, so that payments get 503 until the user accepts the loss.
+fn has_had_records(file: &Path, settings_folder: Option<&Path>) -> bool {
+    let is_noted = |file| store_marker(&Location::File(file), settings_folder).exists();
+
+    file.exists() || std::path::absolute(file).is_ok_and(is_noted)
+}
