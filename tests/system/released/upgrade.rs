@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use testkit::cli::url;
 use testkit::files::{read, sample_bootstrap};
 use testkit::manifests::edit;
@@ -107,6 +107,15 @@ impl<'a> Payments<'a> {
         self.sent.push((payment, 424));
     }
 
+    /// Leaves the completed record of a PUT.
+    async fn send_put(&mut self, proxy: &Proxy) {
+        let put = new_payment("/payments/1").1.method("PUT");
+        let first = decided(proxy.addr(), &put).await;
+
+        assert!(decided(proxy.addr(), &put).await.replays(&first));
+        self.sent.push((put, 200));
+    }
+
     async fn assert_none_runs_again(&self, proxy: &Proxy) {
         for (payment, status) in &self.sent {
             let retry = decided(proxy.addr(), payment).await;
@@ -196,17 +205,16 @@ fn command_in(folder: &Path, build: Build, line: &str) -> Command {
     command
 }
 
-/// Starts `run` with these flags besides the required ones. Also returns its event `listening`.
-async fn start_with_flags(
-    folder: &Path,
-    build: Build,
-    service: &FakeService,
-    flags: &str,
-) -> (Proxy, Value) {
-    let line = format!(
-        "run --json --upstream {} --listen 127.0.0.1:0 --scope header:x-account-id {flags}",
+/// The flags that `run` and `init` both require.
+fn required_flags(service: &FakeService) -> String {
+    format!(
+        "--upstream {} --listen 127.0.0.1:0 --scope header:x-account-id",
         url(service)
-    );
+    )
+}
+
+async fn start_run(folder: &Path, build: Build, flags: &str) -> Proxy {
+    let line = format!("run --json {flags}");
     let process = Process::start(command_in(folder, build, &line), folder.join(unique_key()));
 
     let listening = poll_until(START_PATIENCE, "the command listens", async || {
@@ -214,21 +222,44 @@ async fn start_with_flags(
     })
     .await;
     let addr = listening["url"].as_str().unwrap()["http://".len()..].parse();
-    (Proxy::Run(process, addr.unwrap()), listening)
+    Proxy::Run(process, addr.unwrap())
+}
+
+/// Writes the file that replaces today's flags, and starts the release on it.
+async fn roll_back_flags(folder: &Path, flags: &str) -> Proxy {
+    process::run(&mut command_in(
+        folder,
+        Build::Today,
+        &format!("init {flags}"),
+    ));
+
+    let file = folder.join("idempotency.yaml");
+    let settings = edit(&read(&file), "  transparent: true\n", "");
+    let fingerprint = line_of(&settings, "fingerprint");
+    let settings = edit(&settings, fingerprint, "  fingerprint: { authority: host }");
+    std::fs::write(file, settings).unwrap();
+
+    start_run(folder, PEER, "").await
+}
+
+/// The line that has this setting of a section.
+fn line_of<'a>(settings: &'a str, name: &str) -> &'a str {
+    let start = format!("  {name}: ");
+    settings
+        .lines()
+        .find(|line| line.starts_with(&start))
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn run_with_flags_and_a_store_runs_nothing_twice() {
     let (folder, service) = (Scratch::new(), FakeService::start().await);
 
-    let start = async |stage: Stage| {
-        let flags = match stage {
-            Stage::Released | Stage::Upgraded => "--store records.db",
-            Stage::RolledBack => "--store records.db --on-abandoned retain",
-        };
-        start_with_flags(folder.path(), stage.build(), &service, flags)
-            .await
-            .0
+    let flags = format!("{} --store records.db", required_flags(&service));
+
+    let start = async |stage: Stage| match stage {
+        Stage::Released | Stage::Upgraded => start_run(folder.path(), stage.build(), &flags).await,
+        Stage::RolledBack => roll_back_flags(folder.path(), &flags).await,
     };
     assert_nothing_runs_twice(&service, start).await;
 }
@@ -237,57 +268,86 @@ async fn run_with_flags_and_a_store_runs_nothing_twice() {
 async fn a_rollback_finds_the_records_in_the_file_that_run_has_chosen() {
     let (folder, service) = (Scratch::new(), FakeService::start().await);
     let mut payments = Payments::to(&service);
-    let (today, listening) = start_with_flags(folder.path(), Build::Today, &service, "").await;
+    let flags = required_flags(&service);
+    let today = start_run(folder.path(), Build::Today, &flags).await;
+    payments.send_put(&today).await;
     payments.send_and_kill(today).await;
 
-    let file = listening["database"]["location"].as_str().unwrap();
-    let flags = format!("--store '{file}' --on-abandoned retain");
-    let (rolled_back, _) = start_with_flags(folder.path(), PEER, &service, &flags).await;
-
+    let rolled_back = roll_back_flags(folder.path(), &flags).await;
+    payments.send_put(&rolled_back).await;
     payments.assert_none_runs_again(&rolled_back).await;
 }
 
-/// Follows the release's guide for one's own Envoy. After that, each version only runs its own
-/// `protect` and `run` on those files, which have both settings written out.
-async fn assert_the_guides_files_run_nothing_twice(store: &str, store_service: Option<&Port>) {
-    let (ingress, admin, service) = (Port::new(), Port::new(), FakeService::start().await);
-    let port = |number: u16| format!("port_value: {number} ");
-    let source = edit(&sample_bootstrap(), &port(10000), &port(ingress.number()));
-    let source = edit(&source, &port(3000), &port(service.addr().port()));
-    let scratch = Scratch::with_files(&[("envoy.yaml", &source)]);
-    let folder = scratch.path();
+/// The files of the guide for one's own Envoy.
+struct Guide {
+    folder: Scratch,
+    ingress: Port,
+    service: FakeService,
+}
 
-    let init = format!(
-        "init --envoy envoy.yaml --scope header:x-account-id --path /payments --store {store}"
-    );
-    process::run(&mut command_in(folder, PEER, &init));
+impl Guide {
+    /// Runs this build's `init`, and shortens the lease.
+    async fn init(build: Build, store: &str, store_service: Option<&Port>) -> Self {
+        let (ingress, service) = (Port::new(), FakeService::start().await);
+        let port = |number: u16| format!("port_value: {number} ");
+        let source = edit(&sample_bootstrap(), &port(10000), &port(ingress.number()));
+        let source = edit(&source, &port(3000), &port(service.addr().port()));
+        let folder = Scratch::with_files(&[("envoy.yaml", &source)]);
 
-    let mut settings = read(folder.join("idempotency.yaml"));
-    if let Some(port) = store_service {
-        settings = edit(&settings, "127.0.0.1:9000", &port.addr().to_string());
+        let init = format!(
+            "init --envoy envoy.yaml --scope header:x-account-id --path /payments --store {store}"
+        );
+        process::run(&mut command_in(folder.path(), build, &init));
+
+        let guide = Self {
+            folder,
+            ingress,
+            service,
+        };
+        if let Some(port) = store_service {
+            guide.edit("127.0.0.1:9000", &port.addr().to_string());
+        }
+        guide.edit("\ndefaults:\n", "\ndefaults:\n  lock_ttl: 10s\n");
+        guide
     }
-    for (from, to) in [
-        ("127.0.0.1:9901", &*admin.addr().to_string()),
-        ("\ndefaults:\n", "\ndefaults:\n  lock_ttl: 10s\n"),
-        ("mode: shadow", "mode: enforce"),
-    ] {
-        settings = edit(&settings, from, to);
+
+    fn settings(&self) -> String {
+        read(self.folder.path().join("idempotency.yaml"))
     }
-    scratch.put("idempotency.yaml", &settings);
 
-    let start = async |stage: Stage| {
-        process::run(&mut command_in(folder, stage.build(), "protect"));
+    fn edit(&self, from: &str, to: &str) {
+        self.folder
+            .put("idempotency.yaml", &edit(&self.settings(), from, to));
+    }
 
-        let run = command_in(folder, stage.build(), "run -- --concurrency 1");
+    fn protect(&self, build: Build) {
+        process::run(&mut command_in(self.folder.path(), build, "protect"));
+    }
+
+    async fn protect_and_run(&self, build: Build) -> Proxy {
+        self.protect(build);
+
+        let folder = self.folder.path();
+        let run = command_in(folder, build, "run -- --concurrency 1");
         let mut run = Process::start(run, folder.join(unique_key()));
         poll_until(START_PATIENCE, "Envoy is ready", async || {
             assert!(run.exited().is_none(), "{}", run.output());
             run.output().contains("ready: ").then_some(())
         })
         .await;
-        Proxy::Run(run, ingress.addr())
-    };
-    assert_nothing_runs_twice(&service, start).await;
+        Proxy::Run(run, self.ingress.addr())
+    }
+}
+
+/// Follows the release's guide for one's own Envoy. After that, each version only runs its own
+/// `protect` and `run` on those files, which have both settings written out.
+async fn assert_the_guides_files_run_nothing_twice(store: &str, store_service: Option<&Port>) {
+    let (guide, admin) = (Guide::init(PEER, store, store_service).await, Port::new());
+    guide.edit("127.0.0.1:9901", &admin.addr().to_string());
+    guide.edit("mode: shadow", "mode: enforce");
+
+    let start = async |stage: Stage| guide.protect_and_run(stage.build()).await;
+    assert_nothing_runs_twice(&guide.service, start).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -305,5 +365,26 @@ mod postgres {
         let server = Postgres::start();
 
         assert_the_guides_files_run_nothing_twice(&server.url(), Some(&Port::new())).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn files_with_a_token_and_a_socket_can_be_rolled_back() {
+        let (server, store_service, admin) = (Postgres::start(), Port::new(), Port::new());
+        let guide = Guide::init(Build::Today, &server.url(), Some(&store_service)).await;
+        let mut payments = Payments::to(&guide.service);
+        let today = guide.protect_and_run(Build::Today).await;
+        payments.send_put(&today).await;
+        payments.send_and_kill(today).await;
+
+        let settings = guide.settings();
+        guide.edit(line_of(&settings, "store_token_file"), "");
+        guide.edit(
+            line_of(&settings, "admin"),
+            &format!("  admin: {}", admin.addr()),
+        );
+        guide.protect(Build::Today);
+
+        let rolled_back = guide.protect_and_run(PEER).await;
+        payments.assert_none_runs_again(&rolled_back).await;
     }
 }
