@@ -12,6 +12,13 @@ use idempotency_options::metadata_key;
 #[derive(Default)]
 pub struct History(Vec<Replaced>);
 
+/// What a change does to retries of earlier requests.
+pub struct Effect {
+    pub text: String,
+    /// Whether `run` starts with this change only once the user has accepted it.
+    pub needs_acceptance: bool,
+}
+
 struct Replaced {
     config: Config,
     at: Instant,
@@ -118,8 +125,18 @@ pub fn store_refusal(current: &Config) -> String {
 }
 
 /// Says for each change from `old` to `new` what it does to retries of earlier requests.
-pub fn effects(old: &Config, new: &Config) -> Vec<String> {
-    changes(old, new).into_iter().map(describe).collect()
+pub fn effects(old: &Config, new: &Config) -> Vec<Effect> {
+    let effect = |change: Change| Effect {
+        needs_acceptance: change.kind == Kind::Scope && change.is_certain,
+        text: describe(change),
+    };
+    changes(old, new).into_iter().map(effect).collect()
+}
+
+/// The same message about the rule for POST, if this one is about its generated twin for PUT and
+/// DELETE. A user who changes one setting needs only one of the two.
+pub fn for_main_rule(message: &str) -> String {
+    message.replace(".put-delete", "")
 }
 
 /// Returns a warning for each way in which `new` treats retries of earlier requests worse.

@@ -41,7 +41,8 @@ impl Folder {
             .expect(exit::FINDINGS, &format!("[{code}]"))
             .expect(exit::FINDINGS, remedy);
 
-        let comment = format!("to {SETTINGS}:\n  # validate --allow {code}\n");
+        let comment =
+            format!("to {SETTINGS}, on a line of its own:\n  # validate --allow {code}\n");
         assert!(ended.err.ends_with(&comment), "{ended:#?}");
         assert_eq!(ended.err.matches(&format!("[{code}]")).count(), 1);
         ended

@@ -11,6 +11,7 @@ use testkit::{FakeService, Postgres, Process, Redis, Request};
 const REFUSED: Option<i32> = Some(4);
 const BY_ACCOUNT: &str = "--scope header:x-account-id";
 const BY_TENANT: &str = "--scope header:x-tenant";
+const CHANGE: &str = "x-tenant in place of x-account-id";
 
 /// A service, and the folder that has its gateway's settings and state.
 pub(super) struct Gateway {
@@ -84,7 +85,8 @@ async fn assert_a_changed_scope_is_refused_until_accepted(store: &str) {
     // A refusal leaves no trace that would let the next start pass.
     for _ in 0..2 {
         let said = gateway.refusal(&new).await;
-        assert!(said.contains("x-tenant in place of x-account-id"), "{said}");
+        assert_eq!(said.matches(CHANGE).count(), 1, "{said}");
+        assert!(!said.contains("namespace"), "{said}");
         assert!(said.contains("--allow changed-scope"), "{said}");
     }
     let running = gateway.start(&old).await;
@@ -96,6 +98,12 @@ async fn assert_a_changed_scope_is_refused_until_accepted(store: &str) {
     stop(gateway.start(&format!("{new} --allow changed-scope")).await).await;
     let running = gateway.start(&new).await;
     assert!(running.ask(&payment("second")).await.ran());
+    running.wait_output(CHANGE).await;
+    let said = running.output();
+    assert!(
+        !said.contains("slip") && said.matches(CHANGE).count() == 1,
+        "{said}"
+    );
     stop(running).await;
 
     // It covers neither a further change nor the way back.
@@ -162,12 +170,20 @@ async fn a_redis_that_can_lose_records_is_refused_at_every_start_until_accepted(
     gateway.folder.put("idempotency.yaml", settings);
     let store = format!("--store redis://{}", redis.addr());
     let said = gateway.refusal(&store).await;
-    let mut lines = Vec::from_iter(
+    let lines = Vec::from_iter(
         said.split('`')
             .filter(|text| text.starts_with("# validate")),
     );
-    lines.push(settings);
-    gateway.folder.put("idempotency.yaml", &lines.join("\n"));
+    assert_eq!(lines.len(), 2, "{said}");
+    // So do their copies from a page, or from the end of a sentence.
+    let copies = [
+        lines[0].replace(' ', "\u{a0}").replacen('\u{a0}', " ", 1),
+        format!("{}.", lines[1].replacen(' ', "", 1)),
+    ];
+    gateway.folder.put(
+        "idempotency.yaml",
+        &format!("{}\n{settings}", copies.join("\n")),
+    );
 
     let running = gateway.start(&store).await;
     assert!(running.ask(&payment("second")).await.ran());

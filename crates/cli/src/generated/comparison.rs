@@ -133,7 +133,7 @@ impl Comparison {
         self.findings
             .sort_by_key(|finding| Reverse(finding.severity));
 
-        let step = format!("add its line to {settings}");
+        let step = format!("add its comment to {settings}, on a line of its own");
         self.how_to_accept = Some(acceptance::not_written(&self.error_codes(), &step));
     }
 

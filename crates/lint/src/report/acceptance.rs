@@ -40,5 +40,5 @@ pub fn accepting_comment(code: &str) -> String {
 pub fn how_to_accept(code: Code, file: &str) -> String {
     let comment = accepting_comment(code.name());
 
-    format!("to accept this for good, add the line `{comment}` to {file}")
+    format!("to accept this for good, add `{comment}` to {file}, on a line of its own")
 }

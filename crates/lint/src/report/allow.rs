@@ -107,15 +107,23 @@ impl Allowance {
 /// The arguments of a file's `# validate --allow` comments.
 pub fn allowed_by_comments(file: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(file);
-    let comments = text
-        .trim_start_matches('\u{feff}')
-        .split(['\n', '\r'])
-        .filter_map(|line| line.trim_start().strip_prefix(COMMENT));
+    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']);
 
-    comments
-        .filter_map(|rest| rest.split_whitespace().next())
+    lines
+        .filter_map(allowed_by_line)
         .map(str::to_owned)
         .collect()
+}
+
+/// A comment that was copied from a message or a page may have other spaces, and a full stop.
+fn allowed_by_line(line: &str) -> Option<&str> {
+    let mut words = line.trim_start().strip_prefix('#')?.split_whitespace();
+    let mut expected = COMMENT.split_whitespace().skip(1);
+    if !expected.all(|word| words.next() == Some(word)) {
+        return None;
+    }
+
+    Some(words.next()?.trim_end_matches('.'))
 }
 
 /// Whether one of these arguments of `--allow` covers a finding in this file.

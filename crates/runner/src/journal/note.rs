@@ -17,6 +17,7 @@ use super::configuration::comparable;
 use super::losses::{Loss, new_losses, unaccepted};
 use super::service::{key_prefix, load};
 use super::{TIMEOUT, connect, read_history};
+use crate::change::for_main_rule;
 use crate::error::Error;
 use crate::redis::with_topology;
 
@@ -64,7 +65,10 @@ impl Note {
         let service = Service::of_own_envoy(settings, &new);
         let deployed = deployed.and_then(comparable);
 
-        to_findings(unaccepted(&self.0, &service, &new, deployed.as_ref()))
+        to_findings(
+            unaccepted(&self.0, &service, &new, deployed.as_ref()),
+            &service,
+        )
     }
 }
 
@@ -84,7 +88,7 @@ pub fn changed_scopes(store: &Store, service: &Service, json: &str) -> Result<Ve
         unaccepted(&Note::read(store, &new)?.0, service, &new, None)
     };
     losses.retain(|loss| loss.change.kind == Kind::Scope);
-    Ok(to_findings(losses))
+    Ok(to_findings(losses, service))
 }
 
 /// One process serves a file, so whatever its last configuration has changed was accepted.
@@ -122,20 +126,27 @@ fn shares_records(old: &Config, new: &Config) -> bool {
 }
 
 /// Several entries may have the same scope, so each message is kept once.
-fn to_findings(losses: Vec<Loss>) -> Vec<Finding> {
+fn to_findings(losses: Vec<Loss>, service: &Service) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
+    // Only a file can set a namespace.
+    let separation = if service.file.is_some() {
+        "`namespace`"
+    } else {
+        "--store"
+    };
 
     for Loss { change, .. } in losses {
         let message = format!(
             "the store may have live records of earlier settings. Compared with those, {}",
             change.message
         );
-        if findings.iter().any(|known| known.message == message) {
+        let alike = [&message, &for_main_rule(&message)];
+        if findings.iter().any(|known| alike.contains(&&known.message)) {
             continue;
         }
 
         let advice = format!(
-            "{}. If the earlier settings belong to another application, give this one its own `namespace` before its \
+            "{}. If the earlier settings belong to another application, give this one its own {separation} before its \
              first request",
             change.advice
         );

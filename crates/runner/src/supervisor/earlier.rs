@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Supervisor;
-use crate::change;
+use crate::change::{self, Effect};
 use crate::journal::{self, Configuration, Earlier, Followed};
 
 /// The statistics of which one is above 0 once a request has got a record.
@@ -41,11 +41,20 @@ impl Supervisor<'_> {
         for earlier in &followed.earlier {
             let effects = match &earlier.config {
                 Some(config) => change::effects(config, &current),
-                None => vec![UNREADABLE.to_owned()],
+                None => vec![Effect {
+                    text: UNREADABLE.to_owned(),
+                    needs_acceptance: false,
+                }],
             };
             for effect in effects {
-                if self.told.effects.insert(effect.clone()) {
-                    self.warn(&self.describe_effect(earlier, &effect));
+                let is_told = self
+                    .told
+                    .effects
+                    .contains(&change::for_main_rule(&effect.text));
+                if self.told.effects.insert(effect.text.clone()) && !is_told {
+                    // A store that was away has refused nothing.
+                    let is_accepted = effect.needs_acceptance && !had_failure;
+                    self.warn(&self.describe_effect(earlier, &effect.text, is_accepted));
                 }
             }
         }
@@ -74,12 +83,19 @@ impl Supervisor<'_> {
             .leave(&Configuration::from(&self.plugin), has_written);
     }
 
-    fn describe_effect(&self, earlier: &Earlier, effect: &str) -> String {
+    fn describe_effect(&self, earlier: &Earlier, effect: &str, is_accepted: bool) -> String {
         let store = match (&self.setup.redis, &self.setup.database) {
             (Some(redis), _) => format!("Redis at {}", redis.address),
             (None, Some(database)) => database.location.to_string(),
             (None, None) => "the store".to_owned(),
         };
+        let fact = format!(
+            "{store} may have live records of an earlier configuration. Since that one, {effect}"
+        );
+        if is_accepted {
+            return format!("{fact}. This warning ends when those records have expired");
+        }
+
         let doubt = if earlier.is_doubtful {
             ", or if that one belongs to another service with the same upstream"
         } else {
@@ -87,8 +103,7 @@ impl Supervisor<'_> {
         };
 
         format!(
-            "{store} may have live records of an earlier configuration. Since that one, {effect}. If this change is a slip, \
-             stop now and undo it; if it undoes a slip{doubt}, go on"
+            "{fact}. If this change is a slip, stop now and undo it; if it undoes a slip{doubt}, go on"
         )
     }
 }

@@ -17,8 +17,7 @@ use super::rules::RuleWarnings;
 use crate::codes::Code;
 use crate::report::Report;
 
-const ACCEPT: &str =
-    "accept this with the comment `# validate --allow scope-forgeable` in Envoy's file";
+const ACCEPT: &str = "accept this with the comment `# validate --allow scope-forgeable`";
 const IS_SECRET: &str = "if the value is a secret such as an API key";
 const NEW_SCOPE: &str = "With a new scope, retries of earlier requests run again";
 const REMOVE_EARLY: &str = "remove the client's own header in early_header_mutation_extensions";
@@ -235,7 +234,7 @@ pub fn check_public_address(
             &format!(
                 "use a token's claim as the scope. {NEW_SCOPE}. If a proxy sets the header and is the only way to this \
                  address, name it in run.trusted_proxy or --trusted-proxy. If the value is a secret such as an API key, \
-                 accept this with the comment `# validate --allow scope-forgeable`"
+                 {ACCEPT}"
             ),
         );
     }

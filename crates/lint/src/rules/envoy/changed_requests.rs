@@ -11,8 +11,7 @@ use idempotency_model::meaning::{Area, Change, Effects};
 use crate::codes::Code;
 use crate::report::Report;
 
-const ACCEPT: &str =
-    "Then accept this with the comment `# validate --allow request-changed` in Envoy's file";
+const ACCEPT: &str = "Then accept this with the comment `# validate --allow request-changed`";
 
 /// What a change can do to a retry. The worst comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -258,6 +257,6 @@ impl Harm {
             }
         };
 
-        format!("{step}, and test that with `idempotency verify`. {ACCEPT}")
+        format!("{step}. {ACCEPT}, and test the result with `idempotency verify`")
     }
 }
