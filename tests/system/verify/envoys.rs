@@ -35,14 +35,14 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         rule_for("bodiless", json!({"fingerprint": {"body": false}})),
         rule_for("shared", json!({"scope": "shared"})),
         rule_for("releasing", json!({"on_unknown": "release"})),
-        rule_for("retrying", json!({})),
+        rule_for("retrying", json!({"trust_route_retries": true})),
         rule_for(
             "values",
             json!({"fingerprint": {"body": {"as": "value"}}, "key": {"format": "uuid", "syntax": "strict"}}),
         ),
     ];
     let plugin = json!({"store": {"shared_data": {}}, "execute_cluster": testkit::execution_cluster()["name"], "rules": rules});
-    // The flaw of `retrying` is its route, on which Envoy itself retries twice.
+    // The flaw of `retrying` is that it trusts a route on which Envoy itself retries twice.
     let policy = json!({"retry_on": "5xx", "num_retries": 2});
     let retrying = json!({"match": {"prefix": "/retrying"}, "route": {"cluster": "origin", "retry_policy": policy}});
     let start = || {

@@ -68,6 +68,10 @@ pub struct Verdict {
     pub licences: BTreeMap<Licence, usize>,
 }
 
+/// A later 503 of the service blocks its key.
+const PROMPT_503: Millis = 2500;
+/// How far the filter's measurement of that time may be from the service's, on a busy machine.
+const SLACK_OF_503: Millis = 1000;
 /// The allowed memory growth after warm-up, excluding stored records.
 const RSS_SLACK: u64 = 64 << 20;
 /// How long the filter holds a response's end for Redis, plus slack for a busy machine.
@@ -320,7 +324,9 @@ impl KeyAudit<'_> {
         let own = self.key.tries.iter().find(|one| one.id == before.by);
         let heard = self.heard_at(before);
         let answered = !before.broken && before.answered.is_some_and(|at| at <= next.start);
-        if answered && is_released(self.key.rule, before.status) {
+        let is_blocked =
+            self.key.rule != Rule::Atomic && is_503_after(before, PROMPT_503 + SLACK_OF_503);
+        if answered && is_released(self.key.rule, before.status) && !is_blocked {
             return Some(Licence::Released);
         }
         if self.key.rule == Rule::Atomic && heard.is_none() {
@@ -480,6 +486,11 @@ impl KeyAudit<'_> {
                 Some("reset") => true,
                 Some("truncated") => broken() || unheard(),
                 Some("client_gone") => unheard(),
+                // A disturbed Envoy can take a prompt 503 for a slow one.
+                Some("timeout") => self.key.executions.iter().any(|run| {
+                    is_503_after(run, PROMPT_503 - SLACK_OF_503)
+                        || run.status == 503 && self.was_disturbed(run.start, one.ended)
+                }),
                 _ => false,
             },
             (503, "store-unavailable") => true,
@@ -660,6 +671,11 @@ fn kills(fault: Fault) -> Option<usize> {
 
 fn is_released(rule: Rule, status: u16) -> bool {
     matches!(status, 429 | 503) || rule == Rule::Atomic && status == 500
+}
+
+/// Whether the service took longer than `millis` for a 503.
+fn is_503_after(run: &Execution, millis: Millis) -> bool {
+    run.status == 503 && run.answered.is_some_and(|at| at > run.start + millis)
 }
 
 fn is_replay(one: &Try) -> bool {

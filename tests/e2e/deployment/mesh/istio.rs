@@ -55,7 +55,7 @@ async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing(
     let (site, pod) = assert_protects_only_its_host(site, &edge_gateway()).await;
 
     assert_retries_repeat_nothing_that_reached_the_service(&site, &pod).await;
-    assert_retries_avoid_an_endpoint_that_has_ended(&site, &pod).await;
+    assert_a_client_can_retry_past_an_ended_endpoint(&site, &pod).await;
 }
 
 /// The service answers 503, answers the gRPC status UNAVAILABLE (14), or hangs up.
@@ -72,18 +72,26 @@ async fn assert_retries_repeat_nothing_that_reached_the_service(site: &Site, pod
     }
 }
 
-/// Nothing listens at one of the service's two endpoints. The gateway retries at the other one.
-async fn assert_retries_avoid_an_endpoint_that_has_ended(site: &Site, pod: &mesh::Proxy) {
+/// Nothing listens at one of the service's two endpoints. The gateway makes one attempt, and the
+/// client's retry reaches the other endpoint.
+async fn assert_a_client_can_retry_past_an_ended_endpoint(site: &Site, pod: &mesh::Proxy) {
     let ended = Port::new();
     pod.set_endpoints(SERVICE, &[ended.addr(), site.service.addr()])
         .await;
-    let retries = format!("cluster.outbound|8080||{SERVICE}.upstream_rq_retry_success");
-    eventually("a retry that hides the ended pod", async || {
-        let answer = ask(pod, Protocol::Http1, &payment(&unique_key())).await;
-        assert!(answer.ran(), "{answer:?}");
-        pod.stat(&retries).await > 0
+
+    let key = poll_until(PATIENCE, "a payment goes to the ended pod", async || {
+        let key = unique_key();
+        let answer = ask(pod, Protocol::Http1, &payment(&key)).await;
+        (answer.status == 503).then_some(key)
     })
     .await;
+    assert_eq!(site.service.executions_of(&key), 0);
+
+    eventually("its retry runs", async || {
+        ask(pod, Protocol::Http1, &payment(&key)).await.ran()
+    })
+    .await;
+    assert_eq!(site.service.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

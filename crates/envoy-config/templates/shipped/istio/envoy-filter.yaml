@@ -104,7 +104,7 @@ spec:
     - destination:
         host: payments.default.svc.cluster.local
         port: { number: 8080 }
-    # The filter cannot see Istio's retries. These only resend what never reached the service. Istio's default also resends after a
-    # response with `grpc-status: 14`.
+    # The filter allows one attempt for a claimed request, unless its rule has `trust_route_retries`. These retries are safe under that
+    # setting, because they only resend what never reached the service. Istio's default also resends after `grpc-status: 14`.
     retries: { attempts: 2, retryOn: "connect-failure,refused-stream" }
     timeout: 15s
