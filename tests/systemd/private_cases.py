@@ -44,9 +44,9 @@ def a_missing_token_stops_only_the_store_service(machine: Machine) -> str:
     key = new_key()
     response = pay(key)
 
-    machine.run(f"mv store-token /root/; systemctl restart {RUN.envoy} || true", FOLDER)
+    machine.run(f"mv store-token store-token.away; systemctl restart {RUN.envoy} || true", FOLDER)
     until("run has refused", lambda: "envoy.store_token_file" in machine.run(f"journalctl --unit {RUN.envoy} --lines 50"))
-    machine.run(f"mv /root/store-token .; systemctl reset-failed {RUN.envoy}; systemctl restart {RUN.envoy}", FOLDER)
+    machine.run(f"mv store-token.away store-token; systemctl reset-failed {RUN.envoy}; systemctl restart {RUN.envoy}", FOLDER)
     await_service()
 
     expect_recovery(machine, new_key())

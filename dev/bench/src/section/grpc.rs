@@ -76,7 +76,8 @@ pub fn variants() -> [Variant; 10] {
 }
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let (variants, redis) = (variants(), RedisServer::without_aof());
+    let variants = variants();
+    let redis = RedisServer::without_aof();
     let service = cluster(HTTP2_CLUSTER, upstream::start_http2()?, true);
     let around = Around {
         upstream: bench.upstream,

@@ -43,7 +43,8 @@ pub fn check(source: &File, output: &Path, last: Option<&File>) -> Result<(), Fa
         return Ok(());
     }
 
-    let (source, output) = (&source.name, output.display());
+    let source = &source.name;
+    let output = output.display();
     Err(Failure::usage(format!(
         "nothing was written, because {source} has a new secret, and {output} is readable by users who can't read \
          {source}\n  -> run `chmod 600 {output}`, and make sure that Envoy can still read that file, as it can under \
