@@ -460,12 +460,13 @@ mod tests {
     #[test]
     fn an_adopted_claim_is_renewed_for_as_long_as_before() {
         let rule = Rc::new(fixture::rule());
-        let (lock_ttl, record_ttl) = (rule.lock_ttl, rule.record_ttl);
+        let lock_ttl = rule.lock_ttl;
+        let record_ttl = lock_ttl + rule.failed_ttl;
         let now = Timestamp::from_millis(5_000);
         let mut left = Outbox::new(1 << 20);
         let fail = Write::Fail {
             reason: Reason::Timeout,
-            failed_ttl: record_ttl,
+            failed_ttl: rule.failed_ttl,
             error: None,
         };
         left.push(claim_ref(1), fail.clone(), &rule, now, &mut |_| {});
@@ -486,7 +487,7 @@ mod tests {
                 claim_ref(1),
                 Write::Renew {
                     lock_ttl,
-                    record_ttl: lock_ttl + rule.failed_ttl
+                    record_ttl
                 }
             ))
         );

@@ -3,22 +3,14 @@
 use std::fs;
 
 use testkit::cli::Running;
+use testkit::cli::database::{ACCEPT_LOSS, accept_loss};
 use testkit::process::STATE_HOME;
 use testkit::{Postgres, Process, Response, START_PATIENCE, poll_until};
 
 use super::refused_starts::{Gateway, payment, stop};
 
 const IN_FILE: &str = "--scope shared --store records.db";
-const ACCEPT: &str = "To accept the loss instead, run `";
 const DROP: &str = "DROP SCHEMA idempotency_v1 CASCADE";
-
-/// Runs the command that the log gives.
-pub(crate) fn accept_loss(log: &str) {
-    let (_, rest) = log.split_once(ACCEPT).expect(log);
-    let (line, _) = rest.split_once('`').unwrap();
-    let shell = std::process::Command::new("sh").args(["-c", line]).status();
-    assert!(shell.unwrap().success(), "{line}");
-}
 
 /// Retries for as long as the store is away.
 async fn pay(running: &Running, key: &str) -> Response {
@@ -32,7 +24,7 @@ async fn pay(running: &Running, key: &str) -> Response {
 /// Starts on a store that has lost the record of the key `first`.
 async fn start_without_store(gateway: &Gateway, flags: &str) -> Running {
     let running = gateway.start(flags).await;
-    running.wait_output(ACCEPT).await;
+    running.wait_output(ACCEPT_LOSS).await;
 
     assert_eq!(running.ask(&payment("first")).await.status, 503);
     assert_eq!(gateway.service.executions_of("first"), 1);

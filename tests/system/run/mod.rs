@@ -14,7 +14,7 @@ mod init;
 mod kept_connections;
 mod key_age;
 mod late;
-pub mod lost_store;
+mod lost_store;
 mod mistakes;
 mod on_call;
 mod operation;

@@ -14,6 +14,8 @@ use super::{Ended, run};
 use crate::PATIENCE;
 use crate::record::{LEASE, LIFE, claim_ref, name, response};
 
+pub const ACCEPT_LOSS: &str = "To accept the loss instead, run `";
+
 pub struct Database {
     /// The value of `--store`.
     pub address: String,
@@ -153,4 +155,12 @@ pub fn fail(life: Duration) -> Request {
         reason: Reason::Status(500),
         error: String::new(),
     }
+}
+
+/// Runs the command with which, as the `log` of `run` says, a user accepts the loss of a store.
+pub fn accept_loss(log: &str) {
+    let (_, rest) = log.split_once(ACCEPT_LOSS).expect(log);
+    let (line, _) = rest.split_once('`').unwrap();
+    let shell = std::process::Command::new("sh").args(["-c", line]).status();
+    assert!(shell.unwrap().success(), "{line}");
 }

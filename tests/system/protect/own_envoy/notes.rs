@@ -3,10 +3,10 @@
 
 use std::fs;
 
+use testkit::cli::database::accept_loss;
 use testkit::{Postgres, Redis};
 
 use super::{Shop, payment, stop, wait_for_output};
-use crate::run::lost_store::accept_loss;
 
 const OLD_SCOPE: &str = "scope: shared";
 const NEW_SCOPE: &str = "scope: [{ constant: shop }]";
