@@ -5,30 +5,13 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::call::Call;
 use crate::address::Address;
-use crate::client::{Admin, CallError};
+use crate::client::Admin;
 use crate::stats::Stats;
 
 /// Short, because payments keep arriving, and there is only a moment between two of them.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 const GAUGES: [&str; 2] = ["idempotency.in_flight", "idempotency.outbox"];
-
-/// Whether the Envoy at this address may have served a request. If it doesn't say, it may have.
-pub fn has_started(address: &Address) -> bool {
-    let Ok(admin) = Admin::at(address) else {
-        return true;
-    };
-
-    match admin.try_call(Call::ServerInfo.method(), Call::ServerInfo.path()) {
-        Ok(text) => {
-            let info: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-            let state = info.get("state").and_then(serde_json::Value::as_str);
-            !matches!(state, Some("PRE_INITIALIZING" | "INITIALIZING"))
-        }
-        Err(error) => !matches!(error, CallError::NotConnected(_)),
-    }
-}
 
 /// Returns at the first moment at which the filter has no claim and no pending write. At the
 /// `deadline`, it fails with a clause that says what it has waited for.

@@ -6,7 +6,7 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use idempotency_admin::address::Address;
-use idempotency_admin::drain::{self, Drain, Options, Report, Stop};
+use idempotency_admin::drain::{self, Drain, Options, Report, Start, Stop};
 
 const START_POLL_PAUSE: Duration = Duration::from_millis(200);
 
@@ -33,7 +33,7 @@ pub enum Message {
 impl DrainOptions {
     /// Waits for Envoy's start, and warns if a drain would not work.
     pub fn check(&self, messages: &Sender<Message>) {
-        while !drain::has_started(&self.admin) {
+        while Start::read(&self.admin) != Start::Done {
             std::thread::sleep(START_POLL_PAUSE);
         }
 
@@ -53,11 +53,11 @@ impl DrainOptions {
     /// Drains Envoy. If that fails, it still waits for the filter.
     pub fn drain(&self, messages: &Sender<Message>) {
         let send = |message| drop(messages.send(message));
-        if !drain::has_started(&self.admin) {
+        let deadline = Instant::now() + self.timeout;
+        if self.wait_for_start(deadline, &send) == Start::NotListening {
             return send(Message::Drained(Ok(())));
         }
 
-        let deadline = Instant::now() + self.timeout;
         match self.close_and_wait(&send) {
             Ok(report) if report.rest.is_ok() => {
                 send(Message::Drained(Ok(())));
@@ -73,6 +73,20 @@ impl DrainOptions {
             &self.admin,
             deadline,
         )));
+    }
+
+    /// A starting Envoy may begin to take payments at any moment, and can't be drained until then.
+    fn wait_for_start(&self, deadline: Instant, send: &dyn Fn(Message)) -> Start {
+        loop {
+            let start = Start::read(&self.admin);
+            let time_left = deadline.checked_duration_since(Instant::now());
+            let (Start::Pending, Some(left)) = (start, time_left) else {
+                return start;
+            };
+
+            send(Message::Waiting("Envoy's start".to_owned(), left));
+            std::thread::sleep(START_POLL_PAUSE);
+        }
     }
 
     fn close_and_wait(&self, send: &dyn Fn(Message)) -> Result<Report, idempotency_admin::Error> {
