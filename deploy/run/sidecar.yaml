@@ -63,8 +63,8 @@ spec:
     metadata:
       labels: { app: payments }
     spec:
-      # The pause before the stop, up to wait_timeout + execute_timeout + 15 s for `run`, and the application's own stop.
-      terminationGracePeriodSeconds: 190
+      # The pause before the stop, up to 195 s for `run` with these settings, and the application's own stop.
+      terminationGracePeriodSeconds: 220
       # Kubernetes starts such a container first and stops it last. Under `containers`, the application would get SIGTERM
       # while `run` still waits for its responses.
       initContainers:

@@ -43,6 +43,7 @@ mod refusals;
 mod settle;
 mod signals;
 mod state;
+mod stop_limit;
 pub mod store_findings;
 mod supervisor;
 mod watch;
@@ -70,6 +71,7 @@ pub use crate::refusals::ALLOWABLE;
 use crate::settle::PreparedSettle;
 pub use crate::signals::Signals;
 pub use crate::state::state_folder;
+pub use crate::stop_limit::stop_limit;
 use crate::supervisor::{Supervisor, Watches};
 
 /// Everything that stays the same while Envoy runs.
@@ -140,7 +142,7 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     refusals::check_scope(options, &Journal::for_run(options, redis), &plugin)?;
 
     // From here on there is something to clean up, so a signal must not end the process.
-    let signals = Signals::register()?;
+    let signals = Signals::for_proxy()?;
     let files = EnvoyFiles::create(&setup, &plugin, &binary)?;
     let socket = files.path(envoy_files::STORE_SOCKET);
     let _service = match &setup.database {

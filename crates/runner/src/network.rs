@@ -59,6 +59,24 @@ pub fn check_admin_is_free(admin: &AdminAddress) -> Result<(), Error> {
     }
 }
 
+/// Fails if another program listens at one of these addresses. Envoys share a port by default, so an
+/// earlier one would get a part of the requests.
+pub fn check_listeners_are_free(addresses: &[SocketAddr]) -> Result<(), Error> {
+    // Envoy may have the right to bind an address that this process can't.
+    let is_taken = |address: &&SocketAddr| {
+        bind(**address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+
+    match addresses.iter().find(is_taken) {
+        Some(address) => Err(Error::usage(format!(
+            "{address} is already in use. If your earlier Envoy still listens there, it would get a part of the \
+             requests, and their retries could run again\n  -> stop the program that listens there, or give the \
+             listener another port in your Envoy's file, and run `idempotency protect`. {IF_ENVOY}"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Raises the limit of open files, which Envoy inherits, and returns how many connections of
 /// clients it allows.
 pub fn raise_connection_limit() -> u64 {
@@ -115,17 +133,19 @@ pub fn unavailable(option: &str, address: SocketAddr, error: &io::Error) -> Erro
     })
 }
 
-/// Fails if the address can't be bound. It doesn't listen, or a client that waits for the port
-/// would get a connection that ends at once.
+/// Fails if the address can't be bound.
 pub fn check_bind(option: &str, address: SocketAddr) -> Result<(), Error> {
+    bind(address).map_err(|error| unavailable(option, address, &error))
+}
+
+/// It doesn't listen, or a client that waits for the port would get a connection that ends at once.
+fn bind(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()
     } else {
         TcpSocket::new_v6()
-    };
-    let bound = socket.and_then(|socket| {
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)
-    });
-    bound.map_err(|error| unavailable(option, address, &error))
+    }?;
+
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)
 }

@@ -12,6 +12,7 @@ use idempotency_options::Completed;
 
 use crate::Setup;
 use crate::error::Error;
+use crate::stop_limit::stop_limit;
 
 /// The filter's configuration, checked and completed, and the time limits that Envoy needs for it.
 pub struct Plugin {
@@ -102,6 +103,11 @@ impl Plugin {
             forwarded_key,
             hidden_headers,
         })
+    }
+
+    /// How long a stop waits for the running requests.
+    pub fn stop_limit(&self) -> Duration {
+        stop_limit(&self.config, self.timeout)
     }
 
     /// The idle time after which a request counts as hung, even if its client no longer waits.

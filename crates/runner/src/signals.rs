@@ -7,28 +7,45 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1};
 
 use crate::error::Error;
 
+#[derive(Default)]
 pub struct Signals {
     stop: Arc<AtomicBool>,
+    /// Set by the signals that a person sends from a terminal.
+    interrupt: Arc<AtomicBool>,
+    hangup: Arc<AtomicBool>,
     log_rotation: Arc<AtomicBool>,
 }
 
 impl Signals {
     /// Handles the signals that ask for a stop.
     pub fn register() -> Result<Self, Error> {
-        let signals = Self {
-            stop: Arc::default(),
-            log_rotation: Arc::default(),
-        };
+        let signals = Self::default();
         for signal in stop_signals() {
             set_at(signal, &signals.stop)?;
         }
         Ok(signals)
     }
 
-    /// Also handles `SIGUSR1`, at which Envoy opens its access logs again.
-    pub(crate) fn with_log_rotation(self) -> Result<Self, Error> {
-        set_at(SIGUSR1, &self.log_rotation)?;
-        Ok(self)
+    /// Handles the signals of a process that stands in for Envoy, which neither `SIGHUP` nor
+    /// `SIGUSR1` stops.
+    pub(crate) fn for_proxy() -> Result<Self, Error> {
+        let signals = Self::default();
+        for signal in [SIGINT, SIGQUIT] {
+            set_at(signal, &signals.interrupt)?;
+        }
+        for signal in [SIGINT, SIGQUIT, SIGTERM] {
+            set_at(signal, &signals.stop)?;
+        }
+        set_at(SIGHUP, &signals.hangup)?;
+        set_at(SIGUSR1, &signals.log_rotation)?;
+        Ok(signals)
+    }
+
+    /// From here on, only a new `SIGINT` or `SIGQUIT` counts. Compose sends a `SIGTERM` for each
+    /// service that it replaces.
+    pub(crate) fn begin_drain(&mut self) {
+        self.stop = Arc::clone(&self.interrupt);
+        self.take();
     }
 
     /// Lets the next signal end the process at once, with this exit code.
@@ -45,6 +62,10 @@ impl Signals {
     /// Whether a signal for a stop has arrived since the last call.
     pub fn take(&self) -> bool {
         self.stop.swap(false, Ordering::SeqCst)
+    }
+
+    pub(crate) fn take_hangup(&self) -> bool {
+        self.hangup.swap(false, Ordering::SeqCst)
     }
 
     pub(crate) fn take_log_rotation(&self) -> bool {

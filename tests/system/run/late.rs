@@ -159,6 +159,29 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limit_of_a_stop_includes_the_wait_for_the_service() {
+    const RULES: &str = "rules:\n\
+        - { name: all, scope: shared, execution: detached, execute_timeout: 10m, wait_for_service: 5m }\n";
+    let service = FakeService::start().await;
+    let scratch = Scratch::new();
+    let file = scratch.put("rules.yaml", RULES);
+    let mut running = Running::start(&url(&service), &["--config", &file]).await;
+
+    let barrier = service.hold("/held");
+    let (key, request) = new_payment("/held");
+    let _pending = running.begin(&service, &request).await;
+    running.signal(libc::SIGTERM);
+    running.wait_output(" s at most").await;
+
+    let seconds = announced_wait_in_seconds(&running.output());
+    assert!(seconds > 900, "{seconds}");
+
+    barrier.open();
+    assert_eq!(running.exit_code().await, Some(0));
+    assert_eq!(service.executions_of(&key), 1);
+}
+
 /// The line says that the request with this key goes on, and has the id that the service saw.
 async fn wait_for_line_of_slow_request(running: &Running, service: &FakeService, key: &str) {
     running
@@ -181,9 +204,9 @@ async fn wait_for_line_of_slow_request(running: &Running, service: &FakeService,
 
 /// The number N in a stop's line "… 1 execution: N s at most".
 fn announced_wait_in_seconds(output: &str) -> u32 {
-    let (_, rest) = output.split_once("1 execution: ").unwrap();
-    let (seconds, _) = rest.split_once(' ').unwrap();
-    seconds.parse().unwrap()
+    let (line, _) = output.split_once(" s at most").unwrap();
+    assert!(line.contains("1 execution"), "{line}");
+    line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 /// The first answer to a retry that is not 409.

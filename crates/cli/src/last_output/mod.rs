@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use idempotency_manifest::{File, Node};
-use idempotency_model::envoy::Cluster;
+use idempotency_model::envoy::{Cluster, Listener};
 use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
 
 use self::notes::Notes;
@@ -30,6 +30,8 @@ pub struct LastOutput {
     pub file: ConfigFile,
     /// The folder to which the paths of `store` are relative.
     pub folder: PathBuf,
+    /// The addresses at which Envoy listens for TCP connections.
+    pub listen_addresses: Vec<SocketAddr>,
     notes: Option<Notes>,
     admin_address: Option<Node>,
     /// The addresses at which Envoy calls the store or the store service.
@@ -110,7 +112,12 @@ impl LastOutput {
             .filter_map(|address| address.to_socket())
             .collect();
 
+        let listen_addresses = Listener::all(&manifest)
+            .flat_map(Listener::tcp_sockets)
+            .collect();
+
         Ok(Self {
+            listen_addresses,
             store_addresses,
             path: PathBuf::from(&file.file.name),
             folder: folder.unwrap_or_default(),

@@ -79,6 +79,7 @@ pub const ENVOY_FIELDS: &[FieldRow] = &[
         &["lb_policy"],
     ),
     row(Enum(&["DYNAMIC", "ROUTE_ENTRY"]), &["metadata.source"]),
+    row(Enum(&["TCP", "UDP"]), &["socket_address.protocol"]),
     row(Enum(&["USE_CONFIGURED_PROTOCOL", "USE_DOWNSTREAM_PROTOCOL"]), &["protocol_selection"]),
     row(
         Enum(&["DEFAULT", "SEND", "SKIP"]),

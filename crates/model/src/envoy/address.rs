@@ -45,6 +45,11 @@ impl<'m> Address<'m> {
         Some(SocketAddr::new(ip, port))
     }
 
+    pub(super) fn is_udp(self) -> bool {
+        self.socket()
+            .is_some_and(|socket| socket.text_field("protocol") == Some("UDP"))
+    }
+
     /// Whether it is on loopback, or a Unix socket.
     pub fn is_on_this_machine(self) -> bool {
         let is_loopback = |socket: SocketAddr| socket.ip().is_loopback();

@@ -1,5 +1,7 @@
 //! A listener and its network filters.
 
+use std::net::SocketAddr;
+
 use idempotency_manifest::{Manifest, Node, NodeAtPath, Span};
 
 use super::address::Address;
@@ -99,6 +101,13 @@ impl<'m> Listener<'m> {
             .or_else(|| node.at(&["deprecated_v1", "bind_to_port"]));
 
         self.has_ip_clients() && setting.is_none_or(Node::is_true)
+    }
+
+    /// The addresses at which it accepts TCP connections itself.
+    pub fn tcp_sockets(self) -> impl Iterator<Item = SocketAddr> {
+        self.addresses()
+            .filter(move |address| self.binds_port() && !address.is_udp())
+            .filter_map(Address::to_socket)
     }
 
     /// Whether it hands each connection to the listener of its original destination.

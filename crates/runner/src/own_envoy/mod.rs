@@ -36,6 +36,8 @@ use crate::signals::Signals;
 use crate::watch::Watch;
 use crate::{envoy, envoy_binary, network};
 
+const NO_RELOAD: &str =
+    "SIGHUP changes nothing\n  -> to apply the output of `protect`, restart this command";
 const TICK: Duration = Duration::from_millis(100);
 /// A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive
 /// twice.
@@ -51,6 +53,8 @@ pub struct OwnEnvoy {
     /// The absolute path of the file that `protect` wrote last, and its content.
     pub output: PathBuf,
     pub output_bytes: Vec<u8>,
+    /// The addresses of its listeners.
+    pub listen_addresses: Vec<SocketAddr>,
     pub envoy_arguments: Vec<OsString>,
     /// The variables that give Envoy the store service's token, as names and values.
     pub envoy_environment: Vec<(String, String)>,
@@ -101,11 +105,12 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     if let Some(drain) = &options.drain {
         network::check_admin_is_free(&drain.admin)?;
     }
+    network::check_listeners_are_free(&options.listen_addresses)?;
 
     let probes = options.probes.map(Probes::start).transpose()?;
 
     // From here on there is something to clean up, so a signal must not end the process.
-    let signals = Signals::register()?.with_log_rotation()?;
+    let signals = Signals::for_proxy()?;
     let mut store_service = None;
     if let Some(service) = &options.store_service {
         service.check_addresses()?;
@@ -177,6 +182,9 @@ impl Supervisor<'_> {
             if let Ok(message) = self.messages.recv_timeout(TICK) {
                 self.pass_on(&message);
             }
+            if self.signals.take_hangup() {
+                (self.notify)(Notice::Warning(NO_RELOAD));
+            }
             if output.as_mut().and_then(Watch::poll).is_some() {
                 (self.notify)(Notice::OutputChanged);
             }
@@ -189,12 +197,13 @@ impl Supervisor<'_> {
         self.drain()
     }
 
-    /// Returns once Envoy may stop. A second signal ends the wait.
+    /// Returns once Envoy may stop. SIGINT or SIGQUIT ends the wait.
     fn drain(&mut self) -> Result<(), Error> {
         if !self.in_background(DrainOptions::drain) {
             return Ok(());
         }
 
+        self.signals.begin_drain();
         let start = Instant::now();
         let drained = loop {
             match self.messages.recv_timeout(TICK) {

@@ -51,7 +51,7 @@ impl Supervisor<'_> {
         // A program that passes a signal on, such as `make` or `timeout`, makes the first one
         // arrive twice.
         let _ = self.relay_output(TICK);
-        self.signals.take();
+        self.signals.begin_drain();
         self.reporter.event(Event::Stopping);
 
         let mut drain = Drain {

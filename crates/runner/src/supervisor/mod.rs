@@ -119,7 +119,7 @@ impl<'a> Supervisor<'a> {
         reporter: &'a dyn Reporter,
     ) -> Self {
         let first = plugin.config.clone();
-        let max_request_time = plugin.hang_timeout();
+        let max_request_time = plugin.stop_limit();
         let tokens = setup.options.proxy.tokens.as_ref();
         let lacks_jwks = tokens.is_some_and(|tokens| tokens.keys.server().is_some());
 

@@ -195,7 +195,7 @@ impl Supervisor<'_> {
     /// Gives Envoy a checked configuration. If Envoy takes it, the journal, the console and the
     /// settler get it too; otherwise the failure is reported.
     fn apply(&mut self, plugin: Plugin, name: &str) -> Result<(), Interruption> {
-        self.max_request_time = self.max_request_time.max(plugin.hang_timeout());
+        self.max_request_time = self.max_request_time.max(plugin.stop_limit());
         self.held_log = Some(Vec::new());
 
         let pushed = match self.send_to_envoy(&plugin) {

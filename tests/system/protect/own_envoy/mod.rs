@@ -1,7 +1,9 @@
 //! `idempotency run` with the section `envoy`: it starts the output of `protect` and its store
 //! service.
 
+mod both_kinds;
 mod notes;
+mod slow_start;
 mod start;
 mod stop;
 mod supervision;

@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use std::path::{self, Path, PathBuf};
 use std::time::Duration;
 
-use idempotency::config::{Config, InFlight, shown, store_queue_time};
+use idempotency::config::{Config, shown};
 use idempotency_admin::address::Address;
 use idempotency_manifest::{File, Loaded};
 use idempotency_options::{EnvoySection, OptionSource, Store};
 use idempotency_runner::{
-    DrainOptions, Event, Notice, OwnEnvoy, StoreServiceOptions, run_own_envoy,
+    DrainOptions, Event, Notice, OwnEnvoy, StoreServiceOptions, run_own_envoy, stop_limit,
 };
 
 use super::{Args, mount_warning, own_note};
@@ -25,7 +25,6 @@ use crate::output::Output;
 const OWN_ENVOY: &str = "Your own Envoy, with the section `envoy`";
 /// The default of `drain`. It is for inline requests, whose routes have their own time limits.
 const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(130);
-const DRAIN_MARGIN: Duration = Duration::from_secs(5);
 /// The options of the store that no output has, because they are a login of this machine.
 const LOGIN_OPTIONS: [&str; 4] = [
     "store_password_file",
@@ -102,6 +101,7 @@ pub fn run(
         folder: absolute(&Path::new(".").join(&last.folder))?,
         output: absolute(&last.path)?,
         output_bytes: last.file.file.bytes.clone(),
+        listen_addresses: last.listen_addresses.clone(),
         envoy_arguments: args.own_envoy.envoy_arguments.clone(),
         envoy_environment: Vec::from_iter(token_variable(&config).zip(token)),
         store_service,
@@ -291,21 +291,7 @@ fn drain(
 
 /// Returns a little more than the longest time that a payment can take.
 fn default_drain_timeout(config: &Config) -> Duration {
-    let mut longest = Duration::ZERO;
-    for rule in config.active_rules() {
-        let for_duplicate = match rule.in_flight {
-            InFlight::Wait => rule.wait_timeout,
-            InFlight::Reject => Duration::ZERO,
-        };
-        let execution = rule.execute_timeout().unwrap_or_default();
-        longest = longest.max(for_duplicate + rule.wait_for_service + execution);
-    }
-
-    // The claim and the result each wait for their turn, and then for the store's answer.
-    let for_store = config.redis().map_or(Duration::ZERO, |redis| {
-        2 * (store_queue_time(config, redis) + redis.timeout)
-    });
-    MIN_DRAIN_TIMEOUT.max(longest + for_store + DRAIN_MARGIN)
+    MIN_DRAIN_TIMEOUT.max(stop_limit(config, Duration::ZERO))
 }
 
 /// An output for the embedded store has no digests, so only its age tells.
