@@ -87,7 +87,7 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     for note in [
         "new keys per second",
         "on_abandoned is retain",
-        "/idempotency/records_localhost_",
+        "/idempotency/records_127.0.0.1_",
     ] {
         assert!(start_lines.contains(note), "{note}");
     }
