@@ -23,8 +23,8 @@ pub const STRIPS_API: &str = r#"          http_filters:
                     handle:headers():replace(":path", path)
                   end
 "#;
-const ROUTES: &str = "              routes:\n";
-const REWRITES_API: &str = "              routes:
+pub const ROUTES: &str = "              routes:\n";
+pub const REWRITES_API: &str = "              routes:
               - match: { prefix: /api/ }
                 route: { cluster: shop, prefix_rewrite: / }
 ";

@@ -8,7 +8,9 @@ use testkit::cli::Ended;
 use testkit::files::read;
 use testkit::{Redis, exit};
 
-use super::acceptance::{FILTERS, LOOPBACK, PUBLIC, STRIPS_API, assert_protects};
+use super::acceptance::{
+    FILTERS, LOOPBACK, PUBLIC, REWRITES_API, ROUTES, STRIPS_API, assert_protects,
+};
 use super::{Folder, without_writing};
 
 const PAYMENTS: &str = "--scope header:x-account-id --path /payments";
@@ -36,6 +38,7 @@ fn init_with_acceptance(folder: &Folder, options: &str, code: &str) -> Ended {
 #[test]
 fn init_sees_the_findings_of_envoys_file_and_its_comment_satisfies_protect() {
     for (from, to, code) in [
+        (ROUTES, REWRITES_API, "bypassed"),
         (FILTERS, STRIPS_API, "request-changed"),
         (LOOPBACK, PUBLIC, "scope-forgeable"),
     ] {

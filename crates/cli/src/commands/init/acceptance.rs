@@ -11,7 +11,8 @@ use crate::exit::Failure;
 use crate::generated::protected::add_filter;
 use crate::last_output::notes::Notes;
 
-const CODES: [&str; 5] = [
+const CODES: [&str; 6] = [
+    Code::Bypassed.name(),
     Code::RequestChanged.name(),
     Code::ScopeForgeable.name(),
     Code::StoreEviction.name(),
