@@ -1,0 +1,84 @@
+//! `idempotency run` with the section `envoy`.
+
+mod checks;
+mod options;
+mod printer;
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use idempotency_manifest::{File, Loaded};
+use idempotency_runner::run_own_envoy;
+
+use self::printer::Printer;
+use super::Args;
+use crate::exit::{Exit, Failure};
+use crate::last_output::LastOutput;
+use crate::output::Output;
+
+const OWN_ENVOY: &str = "Your own Envoy, with the section `envoy`";
+
+#[derive(Debug, Default, PartialEq, clap::Args)]
+pub struct OwnEnvoyArgs {
+    /// With Redis behind the store service, confirm a claim or a result only after this many
+    /// replicas have it. It is required there, so pass 0 if Redis has no replicas.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=64), help_heading = OWN_ENVOY)]
+    min_replicas: Option<u32>,
+    /// The name or port of a protected listener that must stay open during a stop, because your
+    /// service sends its own calls through it. Can be repeated.
+    #[arg(long, value_name = "LISTENER", help_heading = OWN_ENVOY)]
+    keep_open: Vec<String>,
+    /// How long a stop waits for running requests [default: a little more than the longest time
+    /// that a payment can take, and at least 130s].
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = OWN_ENVOY)]
+    drain_timeout: Option<Duration>,
+    /// Further arguments for Envoy, such as `-- --concurrency 2`.
+    #[arg(last = true, value_name = "ENVOY_ARGUMENT", help_heading = OWN_ENVOY, hide_short_help = true)]
+    envoy_arguments: Vec<OsString>,
+}
+
+impl OwnEnvoyArgs {
+    /// Fails if one of these options is given for settings without the section `envoy`.
+    pub fn refuse_any(&self) -> Result<(), Failure> {
+        if *self == Self::default() {
+            return Ok(());
+        }
+
+        Err(Failure::usage(
+            "--min-replicas, --keep-open, --drain-timeout and arguments after -- are only for your own Envoy, and these \
+             settings have no section `envoy`. Leave them out, or begin with `idempotency init --envoy FILE`",
+        ))
+    }
+}
+
+/// Returns the output to start, if the `settings` are for the user's own Envoy. An error in them
+/// doesn't matter then, because it is an edit that nobody has applied.
+pub fn find_output(args: &Args, settings: &File) -> Result<Option<LastOutput>, Failure> {
+    let is_for_own_envoy = match settings.plugin(None) {
+        Ok(plugin) => plugin.envoy().is_some() && plugin.run().is_none(),
+        Err(_) => args.proxy.upstream.is_none(),
+    };
+    if !is_for_own_envoy {
+        return Ok(None);
+    }
+
+    LastOutput::read_for(settings)
+}
+
+pub fn run(
+    args: &Args,
+    settings: &File,
+    last: &LastOutput,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    checks::refuse_options_of_generated_envoy(args, settings)?;
+    last.check_owner()?;
+
+    let config = Loaded::new(&last.file.file, &last.file.plugin)?.config;
+    let options = options::build(args, settings, last, &config, output)?;
+    checks::warn_of_files(settings, last, output);
+
+    let printer = Printer::new(last, &config, options::drain_timeout(args, &config), output);
+    run_own_envoy(&options, &|notice| printer.print(notice))?;
+    Ok(Exit::Ok)
+}
