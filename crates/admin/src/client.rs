@@ -71,7 +71,7 @@ impl Admin {
     }
 
     pub fn from_socket(socket: &Path) -> Result<Self, String> {
-        let (path, folder) = match shorten(socket) {
+        let (path, folder) = match shorten_socket_path(socket) {
             Some((path, folder)) => (path, Some(Arc::new(folder))),
             None => (socket.to_owned(), None),
         };
@@ -235,7 +235,7 @@ pub fn stats_path(pattern: &str) -> String {
 
 /// Returns another path for a socket whose own is too long, and the folder that must stay open for
 /// it. Envoy can listen there, because it works in that folder.
-fn shorten(socket: &Path) -> Option<(PathBuf, File)> {
+pub fn shorten_socket_path(socket: &Path) -> Option<(PathBuf, File)> {
     if socket.as_os_str().len() <= MAX_SOCKET_PATH_BYTES {
         return None;
     }

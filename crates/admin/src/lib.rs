@@ -14,6 +14,6 @@ pub mod prometheus;
 pub mod shadow;
 mod stats;
 
-pub use crate::client::Admin;
+pub use crate::client::{Admin, shorten_socket_path};
 pub use crate::error::{Error, ErrorKind};
 pub use crate::stats::Stats;

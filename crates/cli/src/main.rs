@@ -18,6 +18,7 @@ mod help_groups;
 mod last_output;
 mod output;
 mod progress;
+mod protection;
 mod records;
 mod replace_file;
 mod rule_args;

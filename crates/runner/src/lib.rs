@@ -25,6 +25,7 @@ mod advice;
 mod change;
 mod child;
 mod console;
+pub mod control;
 mod database;
 mod envoy;
 mod envoy_binary;

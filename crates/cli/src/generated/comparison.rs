@@ -137,6 +137,10 @@ impl Comparison {
         self.how_to_accept = Some(acceptance::not_written(&self.error_codes(), &step));
     }
 
+    pub fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
     /// Each code once.
     pub fn error_codes(&self) -> Vec<Code> {
         let is_error = |finding: &&Finding| finding.severity == Severity::Error;

@@ -1,7 +1,7 @@
 {%- if envoy.is_empty() -%}
 # To check this file, run `idempotency validate`. For a description of every setting, run `idempotency schema`.
 {%- else -%}
-# After each change to this file, run `idempotency protect`, and then restart `idempotency run`.
+# After each change to this file, run `idempotency protect`.
 # For a description of every setting, run `idempotency schema`.
 {%- endif %}
 {%- if self.has_section() %}

@@ -7,11 +7,11 @@ use idempotency_lint::Code;
 use idempotency_manifest::File;
 use idempotency_options::{EnvoySection, StoreSettings};
 
-use super::comparison::error;
-use super::files::Files;
 use crate::exit::Failure;
 use crate::generated::comparison::Comparison;
 use crate::last_output::notes::Notes;
+use crate::protection::comparison::error;
+use crate::protection::files::Files;
 use crate::running::envoy::{RunningEnvoy, admin_url, is_closed};
 use crate::running::store_service::{ask_for_digest, store_digest};
 

@@ -5,9 +5,9 @@ use idempotency_manifest::Loaded;
 use idempotency_options::{Completed, EnvoySection};
 use idempotency_runner::Note;
 
-use super::files::{Files, Last};
 use crate::exit::Failure;
 use crate::generated::comparison::Comparison;
+use crate::protection::files::{Files, Last};
 
 /// Adds each change that would hide noted records, unless the last output has it too.
 pub fn compare_with_note(

@@ -8,15 +8,16 @@ use idempotency_options::EnvoySection;
 use serde_json::{Map, Value, json};
 
 use super::deployed::Deployed;
-use super::files::Files;
 use super::probe::Probe;
-use super::reported;
+use super::reload::Reload;
 use super::steps::Steps;
 use crate::capacity;
-use crate::exit::Exit;
+use crate::exit::{Exit, Failure};
 use crate::generated::comparison::Comparison;
 use crate::generated::insertion::{print_change, print_warnings};
 use crate::output::Output;
+use crate::protection::files::Files;
+use crate::protection::reported;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const NO_LIMIT: &str = "the store has no size limit, so one caller can fill its disk. To prevent that, add \
@@ -33,7 +34,10 @@ pub struct Report<'a> {
     pub probe: &'a Probe<'a>,
     /// Those that the user has not accepted.
     pub store_findings: &'a [Finding],
+    /// `None` if no `run` was asked, or none has answered.
+    pub reload: Option<&'a Reload>,
     pub has_all_changes: bool,
+    pub is_offline: bool,
 }
 
 impl Report<'_> {
@@ -42,21 +46,25 @@ impl Report<'_> {
             output.print_error(&format!("note: {gaps}"));
         }
 
+        let reloaded = self.reload.map(Reload::describe).transpose();
         if output.json {
-            output.print_json(&self.to_json());
-            return self.comparison.conclude(output);
+            output.print_json(&self.to_json(reloaded.as_ref().err()));
+            let exit = self.comparison.conclude(output);
+            return reloaded.map_or_else(|failure| failure.exit, |_| exit);
         }
 
         self.print_changes(output);
         print_warnings(&self.warnings(), &self.files.bootstrap.name, output);
         let exit = self.comparison.conclude(output);
-        if exit == Exit::Ok {
-            output.print(&self.summary());
+        match reloaded {
+            Err(failure) => return output.report_failure(&failure),
+            Ok(reloaded) if exit == Exit::Ok => output.print(&self.summary(reloaded)),
+            Ok(_) => {}
         }
         exit
     }
 
-    fn to_json(&self) -> Value {
+    fn to_json(&self, reload_failure: Option<&Failure>) -> Value {
         let (rate, _) = capacity::estimate(self.config, self.probe.server);
         let mut report = Map::new();
         let mut add = |name: &str, value: Value| report.insert(name.to_owned(), value);
@@ -64,8 +72,12 @@ impl Report<'_> {
         add("first_run", json!(self.files.last.is_none()));
         add("changes", json!(self.inserted.changes));
         add("warnings", json!(self.warnings()));
+        add("reload", json!(self.reload.map(Reload::name)));
+        add("reload_reason", json!(self.reload.and_then(Reload::reason)));
         if self.comparison.has_error() {
             add("error", json!(self.comparison.not_written()));
+        } else if let Some(failure) = reload_failure {
+            add("error", json!(failure.message));
         } else {
             add("output", json!(self.files.output.to_string_lossy()));
             add("module", json!(self.files.module.to_string_lossy()));
@@ -134,10 +146,13 @@ impl Report<'_> {
 
     /// A missing module counts too, since the one that Envoy runs may be of any version.
     fn replaces_module(&self) -> bool {
-        self.files.is_module_new && self.files.last.is_some() && !self.comparison.has_error()
+        let is_written =
+            !self.comparison.has_error() && !self.reload.is_some_and(Reload::is_rejected);
+
+        self.files.is_module_new && self.files.last.is_some() && is_written
     }
 
-    fn summary(&self) -> String {
+    fn summary(&self, reloaded: Option<String>) -> String {
         let files = self.files;
         let mut lines = Vec::new();
 
@@ -161,8 +176,12 @@ impl Report<'_> {
             section: self.section,
             files,
             deployed: self.deployed,
+            is_offline: self.is_offline,
         };
-        lines.extend(steps.lines());
+        match reloaded {
+            Some(reloaded) => lines.extend(steps.share_token().into_iter().chain([reloaded])),
+            None => lines.extend(steps.lines()),
+        }
         lines.join("\n") + "\n"
     }
 }

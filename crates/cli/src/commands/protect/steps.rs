@@ -1,12 +1,12 @@
-//! What the user must do after `protect`, so that Envoy runs with the new output.
+//! What the user must do if no `run` has taken the new output.
 
 use std::path::Path;
 
 use idempotency_options::{EnvoySection, SERVICE_TOKEN, Store, StoreSettings};
 
 use super::deployed::Deployed;
-use super::files::Files;
 use crate::config_file;
+use crate::protection::files::Files;
 
 const HOW_TO_RESTART: &str = "  under systemd: systemctl restart envoy-idempotency-run\n  \
     under Compose: docker compose restart envoy, with the name of Envoy's service. `up -d` restarts nothing";
@@ -15,13 +15,14 @@ pub struct Steps<'a> {
     pub section: &'a EnvoySection,
     pub files: &'a Files,
     pub deployed: &'a Deployed,
+    pub is_offline: bool,
 }
 
 impl Steps<'_> {
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
 
-        lines.extend(self.describe_running_envoy());
+        lines.extend(self.describe_state());
         lines.extend(self.share_token());
 
         // Before the first `run`, the user may have run `protect` several times.
@@ -43,12 +44,23 @@ impl Steps<'_> {
         lines
     }
 
-    fn describe_running_envoy(&self) -> Option<String> {
-        let envoy = self.deployed.outdated_envoy()?;
+    fn describe_state(&self) -> Option<String> {
+        let Some(envoy) = self.deployed.outdated_envoy() else {
+            let why = if self.is_offline {
+                "you passed --offline"
+            } else {
+                "no `idempotency run` answers for this folder"
+            };
+            return self
+                .may_be_running()
+                .then(|| format!("nothing was reloaded, because {why}"));
+        };
         let address = &envoy.address;
 
         Some(if envoy.has_filter() {
-            format!("the Envoy at {address} doesn't have this configuration yet")
+            format!(
+                "the Envoy at {address} doesn't have this configuration yet, and no `idempotency run` answers for this folder"
+            )
         } else {
             format!(
                 "the Envoy at {address} runs without the filter, so a retry runs again. In a container, remove any \
@@ -65,7 +77,7 @@ impl Steps<'_> {
         self.files.last.as_ref()?.store.as_ref()
     }
 
-    fn share_token(&self) -> Option<String> {
+    pub fn share_token(&self) -> Option<String> {
         let had_token = self.last_store().is_some_and(StoreSettings::needs_token);
 
         let store = &self.section.store;

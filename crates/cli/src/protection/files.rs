@@ -2,8 +2,8 @@
 
 mod secrets;
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use idempotency::config::Config;
 use idempotency_manifest::{File, InputError, Loaded, Node, limits};
@@ -29,6 +29,8 @@ pub struct Files {
     pub earlier_output: Option<PathBuf>,
     /// Whether `module` is missing before this run, or of another version.
     pub is_module_new: bool,
+    /// What `module` has before this run.
+    last_module: Option<Vec<u8>>,
 }
 
 pub struct Last {
@@ -53,7 +55,7 @@ impl Files {
         })?;
         let output = section.path(&section.output);
         let module = section.path(&section.module);
-        let is_module_new = !has_module(&module, &bootstrap)?;
+        let last_module = read_module(&module, &bootstrap)?;
 
         let last = Last::read(&output, settings)?;
         let last_file = last.as_ref().map(|last| &last.file);
@@ -71,8 +73,22 @@ impl Files {
             earlier_output,
             output,
             module,
-            is_module_new,
+            is_module_new: last_module.as_deref() != Some(MODULE),
+            last_module,
         })
+    }
+
+    /// The file that [`Self::write`] would make of `text`.
+    pub fn new_output(&self, text: &str) -> File {
+        File {
+            name: self.output.display().to_string(),
+            bytes: text.as_bytes().to_vec(),
+        }
+    }
+
+    /// Whether the output's file has `text` at this moment.
+    pub fn has_output(&self, text: &str) -> bool {
+        fs::read(&self.output).is_ok_and(|bytes| bytes == text.as_bytes())
     }
 
     /// Writes the module and the output. Both are complete beside their places before either is
@@ -95,6 +111,20 @@ impl Files {
             module.commit().map_err(module_failed)?;
         }
         output.commit().map_err(output_failed)
+    }
+
+    /// Undoes [`Self::write`]. A module that was missing stays.
+    pub fn restore(&self) -> io::Result<()> {
+        let put_back = |path: &Path, bytes: &[u8]| replace_file::stage(path, bytes, &[])?.commit();
+
+        match &self.last {
+            Some(last) => put_back(&self.output, &last.file.bytes)?,
+            None => fs::remove_file(self.output.canonicalize()?)?,
+        }
+        match &self.last_module {
+            Some(module) if self.is_module_new => put_back(&self.module, module),
+            Some(_) | None => Ok(()),
+        }
     }
 }
 
@@ -153,24 +183,24 @@ impl Last {
     }
 }
 
-/// Whether the module's place has a module, and that is today's. Fails for one that the user's own
-/// filters load.
-fn has_module(path: &Path, bootstrap: &File) -> Result<bool, Failure> {
+/// Returns the file in the module's place. Fails for one that the user's own filters load.
+fn read_module(path: &Path, bootstrap: &File) -> Result<Option<Vec<u8>>, Failure> {
     if !path.is_file() {
-        return Ok(false);
+        return Ok(None);
     }
-    let content = limits::read(path).unwrap_or_default();
+    let content = limits::read(path).ok();
+    let text = String::from_utf8_lossy(content.as_deref().unwrap_or_default());
 
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_named_by_user = String::from_utf8_lossy(&bootstrap.bytes).contains(&*name);
-    if is_named_by_user && !String::from_utf8_lossy(&content).contains("idempotency") {
+    if is_named_by_user && !text.contains("idempotency") {
         return Err(Failure::usage(format!(
             "envoy.module: it would replace {}, which {} needs. Choose another file name",
             path.display(),
             bootstrap.name
         )));
     }
-    Ok(content == MODULE)
+    Ok(content)
 }
 
 /// Fails if the output or the module is one of the other files.

@@ -4,26 +4,25 @@ use idempotency_options::EnvoySection;
 
 use crate::exit::Failure;
 use crate::generated::link;
-use crate::output::Output;
 
-/// Fails for a password file that the command could log in with, but Envoy could not.
-pub fn check_password_file(section: &EnvoySection, output: &Output) -> Result<(), Failure> {
+/// Fails for a password file that the command could log in with, but Envoy could not. Returns a
+/// warning about a lesser flaw.
+pub fn check_password_file(section: &EnvoySection) -> Result<Option<String>, Failure> {
     let store = &section.store;
     let Some(written) = store
         .password_file
         .as_ref()
         .filter(|_| store.is_reached_directly())
     else {
-        return Ok(());
+        return Ok(None);
     };
     let file = section.path(written);
     if !file.is_file() {
-        return Ok(());
+        return Ok(None);
     }
 
-    output.warn_of(link::describe_password_flaw(&file));
     match link::describe_line_break(&file) {
         Some(why) => Err(Failure::usage(format!("envoy.store_password_file: {why}"))),
-        None => Ok(()),
+        None => Ok(link::describe_password_flaw(&file)),
     }
 }

@@ -3,7 +3,7 @@
 //! user knows, and a warning would show only once.
 
 use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_with_dump};
-use idempotency_manifest::{File, Span};
+use idempotency_manifest::Span;
 
 use super::files::Files;
 use super::hidden_values::with_hidden_values;
@@ -29,12 +29,8 @@ pub fn compare(
 
     let mut comparison = Comparison::new(baseline, text, None)?;
     if let Some(envoy) = envoy {
-        let result = File {
-            name: files.output.display().to_string(),
-            bytes: text.as_bytes().to_vec(),
-        };
         let dump = with_hidden_values(&envoy.dump, files.last.as_ref());
-        let found = compare_with_dump(result, dump, allow)?;
+        let found = compare_with_dump(files.new_output(text), dump, allow)?;
         comparison.add_further(found, |finding| {
             name_envoy(finding, envoy);
             // A doubt that only this comparison has is one that the last output has too.
