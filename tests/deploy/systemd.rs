@@ -75,6 +75,23 @@ fn the_unit_of_run_is_valid_and_hardened_and_lets_run_drain() {
 }
 
 #[test]
+fn only_the_reload_of_run_leaves_the_sandbox() {
+    let lines = unit_lines(&read("deploy/envoy-idempotency-run.service"));
+
+    let privileged: Vec<&str> = lines
+        .iter()
+        .filter(|(.., value)| value.starts_with(['+', '!']))
+        .map(|(_, key, _)| key.as_str())
+        .collect();
+    assert_eq!(privileged, ["ExecReload"]);
+
+    // Root runs `protect` on the settings, so Envoy's user must not be able to edit them.
+    for key in ["ReadWritePaths", "BindPaths"] {
+        assert!(service_values(&lines, key).is_empty(), "{key}");
+    }
+}
+
+#[test]
 fn the_store_services_unit_is_valid_and_hardened() {
     let text = read("deploy/envoy-idempotency-store.service");
     let lines = unit_lines(&text);

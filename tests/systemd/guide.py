@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from checks import Failure
 from machine import Machine
-from payments import await_service
+from payments import ENVOY_PORT, await_service
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = "docs/deploy/envoy.md"
@@ -32,10 +32,15 @@ class Units(NamedTuple):
 
 RUN = Units("envoy-idempotency-run.service", PAGE)
 TWO_UNITS = Units("envoy-idempotency.service", REFERENCE)
+GENERATED = Units("idempotency.service", "deploy/run/idempotency.service")
 
 
 def follow(machine: Machine, store: str, units: Units) -> None:
     machine.run("cp /opt/guest/shop.service /etc/systemd/system/; systemctl enable --now shop")
+    if units == GENERATED:
+        follow_comments(machine)
+        return
+
     if store == "redis":
         start_redis(machine)
     else:
@@ -57,6 +62,13 @@ def follow(machine: Machine, store: str, units: Units) -> None:
         for step in [store, "enable"]:
             machine.run(block(f"systemd: {step}", page=REFERENCE), CLONE)
     protect_and_restart(machine)
+
+
+def follow_comments(machine: Machine) -> None:
+    """Installs the unit for `run` without an Envoy file by the commands at its top, the first of which copies the program."""
+    commands = re.findall(r"(?m)^#   (.*)", machine.path(f"{CLONE}/{GENERATED.page}").read_text())[1:]
+    machine.run("\n".join(commands).replace(":8080", f":3000 --listen 127.0.0.1:{ENVOY_PORT} --path /payments"), CLONE)
+    await_service()
 
 
 def install_unit(machine: Machine, store: str, units: Units) -> None:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 import drop_in_cases
 import guide
 import private_cases
+import reload_cases
 import unit_cases
 from checks import Failure
 from machine import GUEST_FILES, Machine, isolate_this_process, new_machine
@@ -25,7 +26,14 @@ class Target(NamedTuple):
 
 
 WITH_EACH_STORE = [unit_cases.payments_that_run_during_a_reboot_are_replayed, unit_cases.a_newly_covered_refund_runs_once]
-WITH_RUN = [unit_cases.the_unit_comes_back_after_a_crash_of_envoy, unit_cases.a_signal_for_the_logs_restarts_nothing]
+WITH_RUN = [
+    reload_cases.protect_and_systemctl_reload_apply_rules_under_load,
+    reload_cases.a_sighup_undoes_no_change,
+    reload_cases.a_reload_fails_if_its_change_is_not_live,
+    reload_cases.a_start_says_why_it_leaves_an_edit_alone,
+    unit_cases.the_unit_comes_back_after_a_crash_of_envoy,
+    unit_cases.a_signal_for_the_logs_restarts_nothing,
+]
 SWITCH_TO_RUN = [unit_cases.the_switch_to_run_replays_running_payments, unit_cases.payments_that_run_during_a_reboot_are_replayed]
 TARGETS = {
     "redis": Target("redis", guide.RUN, [*WITH_EACH_STORE, *WITH_RUN]),
@@ -44,6 +52,7 @@ TARGETS = {
             unit_cases.a_new_password_blocks_no_payment_and_works_after_the_restart_of_run,
         ],
     ),
+    "generated": Target("sqlite", guide.GENERATED, [reload_cases.systemctl_reload_keeps_a_generated_envoy_serving]),
     "two-units-redis": Target("redis", guide.TWO_UNITS, [*WITH_EACH_STORE, *SWITCH_TO_RUN]),
     "two-units-postgres": Target(
         "postgres",

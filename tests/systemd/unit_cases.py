@@ -57,17 +57,12 @@ def payments_that_run_during_a_reboot_are_replayed(machine: Machine) -> str:
 
 
 def a_newly_covered_refund_runs_once(machine: Machine) -> str:
-    uncovered = new_key()
-    pay(uncovered, "/refunds")
-    pay(uncovered, "/refunds")
-    expect(runs(machine)[uncovered] == 2, "a refund must run twice before it is covered")
+    expect_uncovered(machine, "refunds")
 
-    with machine.path(SETTINGS).open("a") as settings:
-        settings.write("- { name: refunds, match: { methods: [POST], path: { prefix: /refunds } } }\n")
+    add_rule(machine, "refunds")
     protect_and_restart(machine)
 
-    covered = new_key()
-    expect_one_run(machine, covered, pay(covered, "/refunds"), "/refunds")
+    expect_covered(machine, "refunds")
     return "2 runs before the change, and 1 after it"
 
 
@@ -208,6 +203,25 @@ def the_switch_to_run_replays_running_payments(machine: Machine) -> str:
     active = machine.run("systemctl list-units --state active --plain --no-legend 'envoy-idempotency*' | cut -d ' ' -f 1").split()
     expect(active == [RUN.envoy], f"these units are active: {active}")
     return f"{len(responses)} running payments replayed"
+
+
+def add_rule(machine: Machine, name: str, file: str = SETTINGS) -> None:
+    """Covers the path /NAME in the settings."""
+    with machine.path(file).open("a") as settings:
+        settings.write(f"- {{ name: {name}, match: {{ methods: [POST], path: {{ prefix: /{name} }} }} }}\n")
+
+
+def expect_uncovered(machine: Machine, name: str) -> None:
+    key = new_key()
+    pay(key, f"/{name}")
+    pay(key, f"/{name}")
+    count = runs(machine)[key]
+    expect(count == 2, f"/{name} ran {count} times, although no rule covers it yet")
+
+
+def expect_covered(machine: Machine, name: str) -> None:
+    key = new_key()
+    expect_one_run(machine, key, pay(key, f"/{name}"), f"/{name}")
 
 
 def children_of_run(machine: Machine) -> dict[str, str]:
