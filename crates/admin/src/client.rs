@@ -159,23 +159,6 @@ impl Admin {
         }
     }
 
-    /// Closes the port for clients, and refuses new requests on open connections. Running requests
-    /// go on.
-    pub fn close_for_clients(&self) -> Option<()> {
-        // The first call makes Envoy close each connection after its response, and the last closes
-        // the port. Workers take these in order, so once the port is closed, each of them refuses
-        // requests.
-        let steps = [
-            "/drain_listeners?inboundonly&graceful&skip_exit",
-            "/runtime_modify?stopping=100",
-            "/drain_listeners?inboundonly",
-        ];
-        for step in steps {
-            self.call(Method::POST, step).ok()?;
-        }
-        Some(())
-    }
-
     /// Switches the debug lines of the HTTP client to the service on or off.
     pub fn set_client_debug_log(&self, is_on: bool) -> Option<()> {
         let level = if is_on { "debug" } else { "error" };

@@ -69,6 +69,15 @@ pub fn warnings(report: &Report) -> Vec<String> {
             count(outcomes.dropped_writes, "write")
         ));
     }
+    if let Ok(rest) = &report.rest
+        && rest.releases > 0
+    {
+        warnings.push(format!(
+            "the store did not release the keys of {} that Envoy refused or that left no result. The keys \
+             that the store had claimed count as abandoned after lock_ttl",
+            count(rest.releases, "request")
+        ));
+    }
     for listener in &report.busy_listeners {
         warnings.push(format!(
             "the listener {listener} may still be receiving requests that don't belong to a running \

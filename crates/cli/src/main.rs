@@ -31,6 +31,7 @@ mod wasm;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use idempotency_runner::Signals;
 
 use crate::commands::{
     completions, console, drain, envoy_snippet, explain, forget, init, inspect, list, man, module,
@@ -90,10 +91,19 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // Only the arguments tell what a signal means.
+    let held_signals = Signals::hold();
     let program = help_groups::group_subcommands(Cli::command());
     let matches = short_help::shorten(program).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(cli.json, cli.color);
+
+    if matches!(cli.command, Command::Run(_))
+        && let Err(error) = Signals::stand_in_for_envoy()
+    {
+        return output.report_failure(&error.into()).into();
+    }
+    drop(held_signals);
 
     let result = match &cli.command {
         Command::Run(args) => run::run(args, &output),

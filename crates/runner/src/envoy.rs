@@ -1,17 +1,15 @@
 //! The Envoy process, which never outlives the command, and the lines that it prints.
 
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::io::{BufRead as _, BufReader, Read};
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
-use std::time::Duration;
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 
 use idempotency_records::session::{PASSWORD, URL};
 use idempotency_settle::SECRET;
 use idempotency_sql_store as sql;
-use rustix::process::Signal;
 
-use crate::activity::Activity;
 use crate::child::Child;
 use crate::envoy_files::{ADMIN_ADDRESS, BOOTSTRAP, EnvoyFiles};
 use crate::error::Error;
@@ -26,68 +24,49 @@ pub enum Line {
     Log(String),
 }
 
-/// The Envoy process. It is killed on drop.
-pub struct Envoy {
-    child: Child,
-    lines: Receiver<Line>,
-}
+/// Starts the Envoy of these files, and returns it with its lines. Their channel is disconnected
+/// once Envoy has ended. Call it on the main thread.
+pub fn start(
+    binary: &Path,
+    files: &EnvoyFiles,
+    redis_password: Option<&str>,
+) -> Result<(Child, Receiver<Line>), Error> {
+    let mut command = Command::new(binary);
+    add_arguments(&mut command, files);
 
-impl Envoy {
-    /// Starts Envoy. Call it on the main thread: the kernel kills Envoy when the calling thread
-    /// ends.
-    pub fn start(
-        binary: &Path,
-        files: &EnvoyFiles,
-        redis_password: Option<&str>,
-    ) -> Result<Self, Error> {
-        let mut command = Command::new(binary);
-        add_arguments(&mut command, files);
-
-        remove_secrets(&mut command);
-        if let Some(password) = redis_password {
-            command.env(PASSWORD, password);
-        }
-
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-
-        let mut child = spawn(&mut command)?;
-
-        let (sender, lines) = mpsc::sync_channel(BACKLOG);
-        if let Some(stdout) = child.process.stdout.take()
-            && let Some(stderr) = child.process.stderr.take()
-        {
-            spawn_line_reader(stdout, Line::Access, sender.clone());
-            spawn_line_reader(stderr, Line::Log, sender);
-        }
-        Ok(Self { child, lines })
+    remove_secrets(&mut command);
+    if let Some(password) = redis_password {
+        command.env(PASSWORD, password);
     }
 
-    /// Waits for the next line. `Disconnected` means that Envoy has closed its output, because it
-    /// has ended.
-    pub fn next_line(&self, timeout: Duration) -> Result<Line, RecvTimeoutError> {
-        self.lines.recv_timeout(timeout)
-    }
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
 
-    pub fn activity(&self) -> Activity {
-        Activity::for_process_family(self.child.process.id())
-    }
+    let mut child = spawn(&mut command)?;
 
-    /// Asks Envoy to write out its access log and end. It doesn't wait for requests.
-    pub fn terminate(&mut self) {
-        self.child.signal(Signal::TERM);
+    let (sender, lines) = mpsc::sync_channel(BACKLOG);
+    if let Some(stdout) = child.process.stdout.take()
+        && let Some(stderr) = child.process.stderr.take()
+    {
+        spawn_line_reader(stdout, Line::Access, sender.clone());
+        spawn_line_reader(stderr, Line::Log, sender);
     }
-
-    /// Ends Envoy, unless it has ended, and returns how it ended.
-    pub fn kill(&mut self) -> io::Result<ExitStatus> {
-        self.child.kill()
-    }
+    Ok((child, lines))
 }
 
 /// Starts an Envoy. Call it on the main thread.
 pub fn spawn(command: &mut Command) -> Result<Child, Error> {
+    // SIGUSR1 would end an Envoy that has not installed its handler yet.
+    // SAFETY: the closure only makes a system call.
+    unsafe {
+        command.pre_exec(|| {
+            libc::signal(libc::SIGUSR1, libc::SIG_IGN);
+            Ok(())
+        });
+    }
+
     Child::spawn(command).map_err(|error| {
         Error::usage(format!(
             "can't start {} ({error}): set ENVOY_PATH to an Envoy 1.36 or newer",

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use envoy_config::address::Address;
 use idempotency::config::Config;
+use idempotency_admin::drain::Report;
 use idempotency_records::audit::WriteAudit;
 use idempotency_settle::Endpoint;
 
@@ -73,6 +74,8 @@ pub enum Event<'a> {
         work: Work,
         limit: Duration,
     },
+    /// What has happened during the drain.
+    Drained(&'a Report),
     Stopped,
 }
 

@@ -9,12 +9,13 @@
 //! 2. `plugin` loads the user's file with what the settings add to it, such as the store.
 //! 3. `envoy_binary` finds an Envoy, or downloads one.
 //! 4. `envoy_files` writes Envoy's listeners, routes and filter into a private folder.
-//! 5. `supervisor` waits for Envoy's start, gives it each change of the file, and drains it after a
-//!    signal.
+//! 5. `supervisor` waits for Envoy's start, and drains it after a signal. In between, `flags` gives
+//!    Envoy each change of the file.
 //! 6. `journal` notes each configuration in the store, so that a later start can compare its own
 //!    with it. `refusals` stops a start that would hide those records.
 //!
-//! For settings with the section `envoy`, [`run_own_envoy`] starts the output of `protect` instead.
+//! For settings with the section `envoy`, [`run_own_envoy`] starts the output of `protect` instead,
+//! under the same supervisor. Both need [`Signals::stand_in_for_envoy`] first.
 //!
 //! The crate prints nothing: all that the user should know goes to a [`Reporter`] as an [`Event`].
 
@@ -32,6 +33,7 @@ mod envoy_binary;
 mod envoy_files;
 mod error;
 mod event;
+mod flags;
 mod journal;
 mod network;
 mod options;
@@ -56,14 +58,14 @@ use idempotency_options::{RedisLogin, Settings, Store};
 pub use crate::access_log::{Contact, Request};
 use crate::console::ReservedConsole;
 pub use crate::database::{Database, store_marker};
-use crate::envoy::Envoy;
 use crate::envoy_files::EnvoyFiles;
 pub use crate::error::{Error, ErrorKind};
 pub use crate::event::{Event, Reporter, Started, Work};
+use crate::flags::{Flags, Prepared, Watches};
 use crate::journal::Journal;
 pub use crate::journal::{Note, OwnConfiguration, describe_note_failure};
 pub use crate::options::Options;
-pub use crate::own_envoy::{DrainOptions, Notice, OwnEnvoy, StoreServiceOptions, run_own_envoy};
+pub use crate::own_envoy::{Notice, OwnEnvoy, StoreServiceOptions, run_own_envoy};
 use crate::plugin::Plugin;
 use crate::probes::Probes;
 use crate::records::Records;
@@ -73,7 +75,8 @@ use crate::settle::PreparedSettle;
 pub use crate::signals::Signals;
 pub use crate::state::state_folder;
 pub use crate::stop_limit::stop_limit;
-use crate::supervisor::{Supervisor, Watches};
+pub use crate::supervisor::DrainOptions;
+use crate::supervisor::Supervisor;
 
 /// Everything that stays the same while Envoy runs.
 struct Setup<'a> {
@@ -143,7 +146,7 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     refusals::check_scope(options, &Journal::for_run(options, redis), &plugin)?;
 
     // From here on there is something to clean up, so a signal must not end the process.
-    let signals = Signals::for_proxy()?;
+    let signals = Signals::for_proxy();
     let files = EnvoyFiles::create(&setup, &plugin, &binary)?;
     let socket = files.path(envoy_files::STORE_SOCKET);
     let _service = match &setup.database {
@@ -152,8 +155,14 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
     };
 
     let admin = Admin::from_socket(&files.path(envoy_files::ADMIN_SOCKET)).map_err(Error::usage)?;
-    let envoy = Envoy::start(&binary, &files, redis.and_then(Redis::password))?;
+    let (envoy, lines) = envoy::start(&binary, &files, redis.and_then(Redis::password))?;
 
-    Supervisor::new(&setup, plugin, envoy, &files, signals, admin, reporter)
-        .run(console, settle, watches)
+    let prepared = Prepared {
+        console,
+        settle,
+        watches,
+    };
+    let mut flags = Flags::new(&setup, plugin, lines, &files, prepared, admin, reporter);
+    let ended = Supervisor::run(&mut flags, envoy, signals, setup.probes.clone());
+    flags.finish(ended)
 }

@@ -1,13 +1,21 @@
 //! Turns signals into flags.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 
 use crate::error::Error;
 
-#[derive(Default)]
+/// The flags of a process that stands in for Envoy.
+static OF_PROXY: LazyLock<Signals> = LazyLock::new(Signals::default);
+/// While it is set, a signal for a stop ends such a process at once.
+static IS_PREPARING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(true.into()));
+
+/// Signals stay pending until it is dropped.
+pub struct HeldSignals(());
+
+#[derive(Clone, Default)]
 pub struct Signals {
     stop: Arc<AtomicBool>,
     /// Set by the signals that a person sends from a terminal.
@@ -26,19 +34,39 @@ impl Signals {
         Ok(signals)
     }
 
-    /// Handles the signals of a process that stands in for Envoy, which neither `SIGHUP` nor
-    /// `SIGUSR1` stops.
-    pub(crate) fn for_proxy() -> Result<Self, Error> {
-        let signals = Self::default();
+    /// Holds back the signals whose meaning is not known yet. Call it before any thread starts.
+    #[must_use]
+    pub fn hold() -> HeldSignals {
+        change_mask(libc::SIG_BLOCK);
+        HeldSignals(())
+    }
+
+    /// Handles signals as `run` needs it. Only those for a stop end the process: at once and with 0,
+    /// until it has something to clean up. Without a handler, a container's first process would
+    /// never get them.
+    pub fn stand_in_for_envoy() -> Result<(), Error> {
         for signal in [SIGINT, SIGQUIT] {
-            set_at(signal, &signals.interrupt)?;
+            set_at(signal, &OF_PROXY.interrupt)?;
         }
         for signal in [SIGINT, SIGQUIT, SIGTERM] {
-            set_at(signal, &signals.stop)?;
+            set_at(signal, &OF_PROXY.stop)?;
+            signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&IS_PREPARING))
+                .map_err(|error| unhandled(&error))?;
         }
-        set_at(SIGHUP, &signals.hangup)?;
-        set_at(SIGUSR1, &signals.log_rotation)?;
-        Ok(signals)
+        set_at(SIGHUP, &OF_PROXY.hangup)?;
+        set_at(SIGUSR1, &OF_PROXY.log_rotation)?;
+        set_at(SIGUSR2, &Arc::default())?;
+
+        // If the parent has left it ignored, the end of Envoy can't be seen.
+        // SAFETY: the default action is no code of ours.
+        unsafe { libc::signal(SIGCHLD, libc::SIG_DFL) };
+        Ok(())
+    }
+
+    /// From here on, a signal for a stop only sets its flag. It needs `stand_in_for_envoy`.
+    pub(crate) fn for_proxy() -> Self {
+        IS_PREPARING.store(false, Ordering::SeqCst);
+        OF_PROXY.clone()
     }
 
     /// From here on, only a new `SIGINT` or `SIGQUIT` counts. Compose sends a `SIGTERM` for each
@@ -73,10 +101,32 @@ impl Signals {
     }
 }
 
+impl Drop for HeldSignals {
+    fn drop(&mut self) {
+        change_mask(libc::SIG_UNBLOCK);
+    }
+}
+
 fn set_at(signal: libc::c_int, flag: &Arc<AtomicBool>) -> Result<(), Error> {
     signal_hook::flag::register(signal, Arc::clone(flag))
         .map(drop)
-        .map_err(|error| Error::usage(format!("can't handle signals: {error}")))
+        .map_err(|error| unhandled(&error))
+}
+
+fn unhandled(error: &std::io::Error) -> Error {
+    Error::usage(format!("can't handle signals: {error}"))
+}
+
+fn change_mask(how: libc::c_int) {
+    // SAFETY: `sigemptyset` initializes the set, which outlives the calls.
+    unsafe {
+        let mut set: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&raw mut set);
+        for signal in [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2] {
+            libc::sigaddset(&raw mut set, signal);
+        }
+        libc::pthread_sigmask(how, &raw const set, std::ptr::null_mut());
+    }
 }
 
 /// Returns the signals that ask for a stop. `SIGHUP` is left out if it is ignored: under `nohup`, a

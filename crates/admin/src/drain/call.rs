@@ -6,7 +6,7 @@ use reqwest::Method;
 
 use crate::client::stats_path;
 
-const GAUGES_AND_COUNTERS: &str = r"downstream_(cx|pre_cx|rq|cx_upgrades)_(active|total|completed)$|idempotency\.(in_flight$|outbox|retained\.|released\.)";
+const GAUGES_AND_COUNTERS: &str = r"downstream_(cx|pre_cx|rq|cx_upgrades)_(active|total|completed)$|idempotency\.(in_flight$|waiting_for_service$|outbox|retained\.|released\.)";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {

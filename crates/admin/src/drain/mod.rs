@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use idempotency::config::{self, StoreConfig};
 use idempotency_manifest::Manifest;
 use idempotency_model::envoy::Handovers;
+use reqwest::Method;
 
 use self::call::Call;
 use self::dump::Dump;
@@ -54,6 +55,8 @@ pub enum Stop {
     No,
     /// With [`Drain::stop_envoy`].
     ByAdmin,
+    /// The caller must stop Envoy in any case. So once no payment runs, other requests get only a
+    /// few seconds.
     BySignal,
 }
 
@@ -64,6 +67,7 @@ pub struct Drain {
     first_stats: Stats,
     timeout: Duration,
     stop: Stop,
+    refuses_requests: bool,
     prepared_at: Instant,
     /// How long the old process of a hot restart may live, from `prepared_at`.
     old_process: Option<Duration>,
@@ -76,14 +80,15 @@ pub struct Drain {
 
 /// What a drain waits for at the moment.
 #[derive(Clone, Copy)]
-pub enum Awaited<'a> {
-    Work(&'a Work),
+pub enum Awaited {
+    Start,
+    Work(Work),
     OldProcess,
 }
 
 /// What has happened during a drain, whether or not it has finished.
 pub struct Report {
-    /// The idle rest of a finished drain.
+    /// What a finished drain has not waited for.
     pub rest: Result<Work, Error>,
     pub outcomes: Outcomes,
     /// The listeners of `--keep-open` that still take requests.
@@ -141,6 +146,7 @@ impl Drain {
             first_stats,
             timeout: options.timeout,
             stop: options.stop,
+            refuses_requests: false,
             prepared_at: Instant::now(),
             old_process,
             plan,
@@ -181,12 +187,19 @@ impl Drain {
         Ok(self.may_fail_health_check)
     }
 
+    /// Sets a runtime key by which this Envoy refuses new requests. If that succeeds, the drain
+    /// doesn't wait for idle connections.
+    pub fn refuse_requests(&mut self, key: &str) {
+        let path = format!("/runtime_modify?{key}=100");
+        self.refuses_requests = self.envoy.admin.try_call(Method::POST, &path).is_ok();
+    }
+
     pub fn close_listeners(&self) -> Result<(), Error> {
         self.envoy.close_inbound_listeners()
     }
 
     /// Waits until nothing runs.
-    pub fn wait(&self, on_progress: &mut dyn FnMut(Awaited<'_>, Duration)) -> Report {
+    pub fn wait(&self, on_progress: &mut dyn FnMut(Awaited, Duration)) -> Report {
         let mut wait = Wait::new(self, on_progress);
         let rest = wait.finish();
 
@@ -215,9 +228,10 @@ impl Drain {
     }
 }
 
-impl fmt::Display for Awaited<'_> {
+impl fmt::Display for Awaited {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Start => f.write_str("Envoy's start"),
             Self::Work(work) => work.fmt(f),
             Self::OldProcess => f.write_str("the old process of a hot restart"),
         }

@@ -18,14 +18,20 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// How long clients get to close their idle connections, if Envoy is stopped right afterwards.
 const IDLE_WAIT: Duration = Duration::from_secs(3);
+/// How long other work holds up a stop by a signal once no payment runs. A stream may never end,
+/// and the port is closed meanwhile.
+const GRACE: Duration = Duration::from_secs(5);
 
 pub struct Wait<'a> {
     drain: &'a Drain,
     /// Gets what is left, and the time for it, after each poll.
-    on_progress: &'a mut dyn FnMut(Awaited<'_>, Duration),
+    on_progress: &'a mut dyn FnMut(Awaited, Duration),
     pub latest: Stats,
     /// As of the first poll after the last request of the closed listeners.
     after_requests: Option<Stats>,
+    /// The latest poll that has shown a payment or a new request, which may become one.
+    grace_start: Instant,
+    arrivals: u64,
 }
 
 enum Waited {
@@ -34,22 +40,24 @@ enum Waited {
 }
 
 impl<'a> Wait<'a> {
-    pub fn new(drain: &'a Drain, on_progress: &'a mut dyn FnMut(Awaited<'_>, Duration)) -> Self {
+    pub fn new(drain: &'a Drain, on_progress: &'a mut dyn FnMut(Awaited, Duration)) -> Self {
         Self {
             drain,
             on_progress,
             latest: drain.first_stats.clone(),
             after_requests: None,
+            grace_start: Instant::now(),
+            arrivals: 0,
         }
     }
 
-    /// Returns what is left, which is idle.
+    /// Returns what is left, which is idle or has had its grace.
     pub fn finish(&mut self) -> Result<Work, Error> {
         let closes_at_once = self.drain.envoy.closes_connections_at_once();
         let waited = match self.drain.stop {
             Stop::ByAdmin if closes_at_once => self.wait_for_stop(2 * self.drain.timeout)?,
-            Stop::BySignal if closes_at_once => self.wait_for_stop(self.drain.timeout)?,
-            Stop::No | Stop::ByAdmin | Stop::BySignal => self.wait_for_connections()?,
+            Stop::BySignal => self.wait_for_stop(self.drain.timeout)?,
+            Stop::No | Stop::ByAdmin => self.wait_for_connections()?,
         };
 
         match waited {
@@ -103,21 +111,26 @@ impl<'a> Wait<'a> {
         let envoy = &self.drain.envoy;
         let pause_keys = self.drain.dump.pause_keys();
 
-        let waited = self.wait_until(is_closed, IDLE_WAIT.min(timeout), timeout)?;
-        envoy.check_same_process()?;
-        if matches!(waited, Waited::Done(_)) {
-            return Ok(waited);
+        if self.drain.refuses_requests {
+            // The workers learn a moment later that they must refuse.
+            sleep(POLL_PAUSE);
+        } else {
+            let waited = self.wait_until(is_closed, IDLE_WAIT.min(timeout), timeout)?;
+            envoy.check_same_process()?;
+            if matches!(waited, Waited::Done(_)) {
+                return Ok(waited);
+            }
         }
 
         loop {
             let work = self.read_work()?;
             let old_process = self.drain.awaited_old_process();
 
-            if !work.is_running() && old_process.is_none() {
+            if !self.holds_up_stop(&work) && old_process.is_none() {
                 envoy.check_same_process()?;
                 let pause = Pause::begin(envoy, &pause_keys);
                 match self.read_work() {
-                    Ok(last) if !last.is_running() && last.arrivals <= work.arrivals => {
+                    Ok(last) if !self.holds_up_stop(&last) && last.arrivals <= work.arrivals => {
                         return Ok(Waited::Done(last));
                     }
                     // A payment that has just arrived would wait in vain.
@@ -130,11 +143,30 @@ impl<'a> Wait<'a> {
                 (Some(left), _) if !work.is_running() => {
                     (self.on_progress)(Awaited::OldProcess, left);
                 }
-                (_, Some(left)) => (self.on_progress)(Awaited::Work(&work), left),
+                (_, Some(left)) => self.report(work, left),
                 (_, None) => return Ok(Waited::TimedOut(work)),
             }
             sleep(POLL_PAUSE);
         }
+    }
+
+    fn holds_up_stop(&self, work: &Work) -> bool {
+        // Without the wait for idle connections, a WebSocket has had no time yet.
+        let has_websockets = self.drain.refuses_requests && work.upgraded > 0;
+        let is_grace_over = self.grace_left(work).is_some_and(|left| left.is_zero());
+
+        (work.is_running() || has_websockets) && !is_grace_over
+    }
+
+    /// `None` if this work gets the drain's whole time.
+    fn grace_left(&self, work: &Work) -> Option<Duration> {
+        (self.drain.stop == Stop::BySignal && !work.may_have_payments())
+            .then(|| GRACE.saturating_sub(self.grace_start.elapsed()))
+    }
+
+    fn report(&mut self, work: Work, time_left: Duration) {
+        let left = self.grace_left(&work).unwrap_or(time_left).min(time_left);
+        (self.on_progress)(Awaited::Work(work), left);
     }
 
     /// Polls until `is_done` has held for the quiet period, in which no request may have begun. The
@@ -169,7 +201,7 @@ impl<'a> Wait<'a> {
                 return Ok(Waited::TimedOut(work));
             }
             let left = shown_timeout.saturating_sub(start.elapsed());
-            (self.on_progress)(Awaited::Work(&work), left);
+            self.report(work, left);
         }
     }
 
@@ -177,6 +209,11 @@ impl<'a> Wait<'a> {
         self.latest = self.drain.envoy.stats()?;
         let work = Work::read(&self.latest, &self.drain.plan)
             .map_err(|missing| Error::unfinished(self.drain.dump.explain(&missing)))?;
+
+        if work.may_have_payments() || work.arrivals > self.arrivals {
+            self.grace_start = Instant::now();
+        }
+        self.arrivals = work.arrivals;
 
         if work.has_requests() {
             self.after_requests = None;

@@ -9,6 +9,7 @@ use crate::stats::Stats;
 const IN_LISTENER_FILTERS: &str = "downstream_pre_cx_active";
 const REQUESTS: &str = "downstream_rq_active";
 const UPGRADES: &str = "downstream_cx_upgrades_active";
+pub const RELEASES: &str = "idempotency.outbox_releases";
 const ADMIN_SCOPES: [&str; 2] = ["listener.admin", "http.admin"];
 
 /// The name of a statistic that Envoy lacks.
@@ -19,13 +20,17 @@ pub struct Missing(pub String);
 pub struct Work {
     pub connections: u64,
     /// Without the upgraded ones.
-    requests: u64,
+    pub requests: u64,
     /// WebSockets and tunnels. They have no end and no claim, so they count as idle.
     pub upgraded: u64,
     /// A detached one outlives its client's request.
-    executions: u64,
+    pub executions: u64,
     /// The writes that the store has not accepted yet.
     writes: u64,
+    /// Those of the writes that only release a key, and hold no result.
+    pub releases: u64,
+    /// The payments that wait for their service, without a claim. `None` if Envoy doesn't tell.
+    waiting: Option<u64>,
     /// The connections and requests so far. It shows those that came and went between two polls.
     pub arrivals: u64,
 }
@@ -51,6 +56,8 @@ impl Work {
                 .map(|count| if connections > 0 { count } else { 0 })
         };
 
+        let waiting = of_filter("idempotency.waiting_for_service").ok();
+
         // Without their gauge, they pass for requests, which the drain waits for.
         let upgraded = of_requests(UPGRADES).unwrap_or(0);
 
@@ -60,6 +67,8 @@ impl Work {
             upgraded,
             executions: of_filter("idempotency.in_flight")?,
             writes: of_filter("idempotency.outbox")?,
+            releases: stats.sum(RELEASES),
+            waiting: waiting.filter(|_| plan.has_filter),
             arrivals: of_connections("downstream_cx_total")?
                 .saturating_add(of_requests("downstream_rq_total")?),
         })
@@ -67,6 +76,16 @@ impl Work {
 
     pub const fn is_running(&self) -> bool {
         self.requests > 0 || self.executions > 0 || self.writes > 0
+    }
+
+    /// The results that the store has not accepted yet.
+    pub const fn unstored(&self) -> u64 {
+        self.writes.saturating_sub(self.releases)
+    }
+
+    /// Whether a payment may run, or wait for its service or for the store.
+    pub(super) const fn may_have_payments(&self) -> bool {
+        self.executions > 0 || self.unstored() > 0 || !matches!(self.waiting, Some(0))
     }
 
     pub(super) const fn has_requests(&self) -> bool {

@@ -6,6 +6,8 @@ use std::path::Path;
 use crate::error::Error;
 
 const OTHER_CONFIGURATION: [&str; 3] = ["-c", "--config-path", "--config-yaml"];
+/// With these, Envoy prints something and ends.
+const NO_START: [&str; 4] = ["--version", "--hot-restart-version", "--help", "-h"];
 /// With a base ID, the user has chosen to keep the shared memory of hot restarts.
 const HOT_RESTART_CHOICES: [&str; 3] = [
     "--disable-hot-restart",
@@ -33,6 +35,13 @@ pub fn for_envoy(output: &Path, extra: &[OsString]) -> Result<Vec<OsString>, Err
         ));
     }
 
+    if let Some(flag) = find(&NO_START).or(has_other_mode(extra).then_some("--mode")) {
+        return Err(Error::usage(format!(
+            "{flag} after --: Envoy would end without serving a request. Leave it out, or run Envoy yourself, as in \
+             `envoy --mode validate -c protected.yaml`"
+        )));
+    }
+
     let mut arguments = vec!["--config-path".into(), output.into()];
     if find(&HOT_RESTART_CHOICES).is_none() {
         arguments.push("--disable-hot-restart".into());
@@ -42,6 +51,15 @@ pub fn for_envoy(output: &Path, extra: &[OsString]) -> Result<Vec<OsString>, Err
     }
     arguments.extend_from_slice(extra);
     Ok(arguments)
+}
+
+/// Whether `--mode` has another value than `serve`.
+fn has_other_mode(extra: &[OsString]) -> bool {
+    let line = extra.join(" ".as_ref());
+    let line = line.to_string_lossy();
+    let mut words = line.split([' ', '=']).skip_while(|word| *word != "--mode");
+
+    words.next().is_some() && words.next() != Some("serve")
 }
 
 /// Envoy also takes a flag and its value as one argument.

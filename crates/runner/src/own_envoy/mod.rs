@@ -9,43 +9,31 @@
 )]
 
 mod arguments;
-mod stop;
 mod store_service;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::{Duration, Instant};
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
 
 use idempotency_admin::Admin;
 use idempotency_admin::drain::Report;
-use rustix::process::Signal;
 
-pub use self::stop::DrainOptions;
-use self::stop::Message;
 use self::store_service::StoreService;
 pub use self::store_service::StoreServiceOptions;
-use crate::child::{Child, reap_orphans};
 use crate::error::Error;
 use crate::event::Event;
 use crate::journal::{Keeper, OwnConfiguration};
 use crate::probes::Probes;
 use crate::signals::Signals;
+use crate::supervisor::{DrainOptions, Interruption, Kind, Phase, Step, Supervisor, TICK};
 use crate::watch::Watch;
 use crate::{envoy, envoy_binary, network};
 
 const NO_RELOAD: &str =
     "SIGHUP changes nothing\n  -> to apply the output of `protect`, restart this command";
-const TICK: Duration = Duration::from_millis(100);
-/// A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive
-/// twice.
-const REPEATED_SIGNAL: Duration = Duration::from_secs(1);
-/// Envoy writes out its access logs, and doesn't wait for requests.
-const ENVOY_STOP_PATIENCE: Duration = Duration::from_secs(10);
-/// A drain's report follows its end at once.
-const REPORT_PATIENCE: Duration = Duration::from_secs(1);
 
 pub struct OwnEnvoy {
     /// The folder of the settings, as an absolute path. Envoy and the store service work in it.
@@ -84,17 +72,17 @@ pub enum Notice<'a> {
     Stopped,
 }
 
-struct Supervisor<'a> {
+/// What only this kind of `run` does while Envoy runs.
+struct Own<'a> {
     options: &'a OwnEnvoy,
     notify: &'a dyn Fn(Notice<'_>),
-    signals: Signals,
-    envoy: Child,
-    /// Until then, Envoy may have no handler for `SIGUSR1`, which would end it.
-    is_starting: bool,
+    /// Whether Envoy may have served requests.
+    has_started: bool,
     store_service: Option<StoreService<'a>>,
     probes: Option<Probes>,
-    sender: Sender<Message>,
-    messages: Receiver<Message>,
+    output: Option<Watch>,
+    /// Those of other threads.
+    warnings: Receiver<String>,
 }
 
 /// Starts the store service and Envoy, and supervises them until a signal has stopped them. Call it
@@ -110,7 +98,7 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     let probes = options.probes.map(Probes::start).transpose()?;
 
     // From here on there is something to clean up, so a signal must not end the process.
-    let signals = Signals::for_proxy()?;
+    let signals = Signals::for_proxy();
     let mut store_service = None;
     if let Some(service) = &options.store_service {
         service.check_addresses()?;
@@ -140,31 +128,27 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     envoy::remove_secrets(&mut command);
     let envoy = envoy::spawn(&mut command)?;
 
-    let (sender, messages) = mpsc::channel();
-    let warnings = sender.clone();
-    let warn = move |text| drop(warnings.send(Message::Warning(text)));
+    let (sender, warnings) = mpsc::channel();
+    let warn = move |text| drop(sender.send(text));
     let keeper = options.note.clone().map(|note| Keeper::start(note, warn));
 
-    let mut supervisor = Supervisor {
+    let mut own = Own {
         options,
         notify,
-        signals,
-        envoy,
-        is_starting: options.drain.is_some(),
+        has_started: options.drain.is_none(),
         store_service,
-        probes,
-        sender,
-        messages,
+        probes: probes.clone(),
+        output: Watch::new(&options.output, options.output_bytes.clone()),
+        warnings,
     };
-    let result = supervisor.serve_and_drain();
+    let result = Supervisor::run(&mut own, envoy, signals, probes);
 
-    supervisor.envoy.stop(ENVOY_STOP_PATIENCE);
-    if let Some(service) = supervisor.store_service.take() {
+    if let Some(service) = own.store_service.take() {
         service.stop();
     }
     if let Some(keeper) = keeper {
         // An Envoy that has failed at its start has written no record.
-        keeper.stop(result.is_ok() || !supervisor.is_starting);
+        keeper.stop(result.is_ok() || own.has_started);
     }
     if result.is_ok() {
         notify(Notice::Stopped);
@@ -172,126 +156,81 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     result
 }
 
-impl Supervisor<'_> {
-    fn serve_and_drain(&mut self) -> Result<(), Error> {
-        self.in_background(DrainOptions::check);
-        let mut output = Watch::new(&self.options.output, self.options.output_bytes.clone());
-
-        while !self.signals.take() {
-            self.supervise()?;
-            if let Ok(message) = self.messages.recv_timeout(TICK) {
-                self.pass_on(&message);
-            }
-            if self.signals.take_hangup() {
-                (self.notify)(Notice::Warning(NO_RELOAD));
-            }
-            if output.as_mut().and_then(Watch::poll).is_some() {
-                (self.notify)(Notice::OutputChanged);
-            }
-        }
-
-        if let Some(probes) = &self.probes {
-            probes.set_stopping();
-        }
-        (self.notify)(Notice::Stopping);
-        self.drain()
+impl Kind for Own<'_> {
+    fn drain_options(&self) -> Option<DrainOptions> {
+        self.options.drain.clone()
     }
 
-    /// Returns once Envoy may stop. SIGINT or SIGQUIT ends the wait.
-    fn drain(&mut self) -> Result<(), Error> {
-        if !self.in_background(DrainOptions::drain) {
+    fn start(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
+        let Some(drain) = self.drain_options() else {
             return Ok(());
-        }
-
-        self.signals.begin_drain();
-        let start = Instant::now();
-        let drained = loop {
-            match self.messages.recv_timeout(TICK) {
-                Ok(Message::Drained(drained)) => break drained,
-                Ok(message) => self.pass_on(&message),
-                Err(_) => {}
-            }
-            if self.signals.take() && start.elapsed() > REPEATED_SIGNAL {
-                break Err("a second signal has ended the drain".to_owned());
-            }
-            self.supervise()?;
         };
 
-        // A payment may begin on an idle connection at any moment.
-        self.envoy.signal(Signal::TERM);
-        if let Ok(report) = self.messages.recv_timeout(REPORT_PATIENCE) {
-            self.pass_on(&report);
-        }
-
-        drained.map_err(|why| {
-            Error::interrupted(format!(
-                "{why}, so stopping Envoy may have cut off payments. Once their claims have expired, find them with \
-                 `idempotency list --state abandoned`"
-            ))
-        })
-    }
-
-    /// Does what is due for the child processes. Fails if Envoy can't go on.
-    fn supervise(&mut self) -> Result<(), Error> {
-        if let Some(status) = self.envoy.status() {
-            return Err(ended_by_itself(status));
-        }
-        if !self.is_starting && self.signals.take_log_rotation() {
-            self.envoy.signal(Signal::USR1);
-        }
-
-        let mut children = vec![self.envoy.process.id()];
-        if let Some(service) = &mut self.store_service {
-            if let Some(status) = service.keep_running()? {
-                (self.notify)(Notice::Warning(&format!(
-                    "the store service has ended ({status}), and is started again. Payments get 503 until it is back"
-                )));
+        // The user's Envoy may be idle for any time, as while it waits for a control plane.
+        while let Err(interruption) = supervisor.wait_until_live(self) {
+            if !matches!(interruption, Interruption::EnvoyHangs(_)) {
+                return Err(interruption);
             }
-            children.extend(service.id());
+        }
+        self.has_started = true;
+
+        let admin = Admin::at(&drain.admin);
+        for warning in supervisor.in_background(self, move || drain.check())? {
+            (self.notify)(Notice::Warning(&warning));
         }
 
-        reap_orphans(&children);
+        if let Some((probes, admin)) = self.probes.as_ref().zip(admin.ok()) {
+            probes.set_ready(admin, false);
+        }
+        (self.notify)(Notice::Started);
         Ok(())
     }
 
-    /// Runs a task that talks to the admin interface. Returns `false` if there is none.
-    fn in_background(&self, task: fn(&DrainOptions, &Sender<Message>)) -> bool {
-        let Some(drain) = self.options.drain.clone() else {
-            return false;
-        };
-
-        let sender = self.sender.clone();
-        std::thread::spawn(move || task(&drain, &sender));
-        true
+    fn apply_changes(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
+        if supervisor.take_hangup() {
+            (self.notify)(Notice::Warning(NO_RELOAD));
+        }
+        if self.output.as_mut().and_then(Watch::poll).is_some() {
+            (self.notify)(Notice::OutputChanged);
+        }
+        Ok(())
     }
 
-    fn mark_as_started(&mut self) {
-        self.is_starting = false;
+    fn tick(&mut self, _: Phase) -> Result<(), Error> {
+        for warning in self.warnings.try_iter() {
+            (self.notify)(Notice::Warning(&warning));
+        }
 
-        if let Some((probes, drain)) = self.probes.as_ref().zip(self.options.drain.as_ref())
-            && let Ok(admin) = Admin::at(&drain.admin)
+        if let Some(service) = &mut self.store_service
+            && let Some(status) = service.keep_running()?
         {
-            probes.set_ready(admin, false);
+            (self.notify)(Notice::Warning(&format!(
+                "the store service has ended ({status}), and is started again. Payments get 503 until it is back"
+            )));
+        }
+        Ok(())
+    }
+
+    fn observe(&mut self, step: Step<'_>) {
+        let notify = self.notify;
+
+        match step {
+            Step::Warning(text) => notify(Notice::Warning(text)),
+            Step::Stopping => notify(Notice::Stopping),
+            Step::Waiting(awaited, left) => notify(Notice::Waiting(&awaited.to_string(), left)),
+            Step::Drained(report) => notify(Notice::Drained(report)),
+            // The user sees Envoy's own log.
+            Step::SlowEnvoy(_) | Step::EndingEnvoy => {}
         }
     }
 
-    fn pass_on(&mut self, message: &Message) {
-        if matches!(message, Message::Started) {
-            self.mark_as_started();
-        }
-
-        (self.notify)(match message {
-            Message::Started => Notice::Started,
-            Message::Warning(text) => Notice::Warning(text),
-            Message::Waiting(awaited, left) => Notice::Waiting(awaited, *left),
-            Message::Report(report) => Notice::Drained(report),
-            Message::Drained(_) => return,
-        });
+    fn child(&self) -> Option<u32> {
+        self.store_service.as_ref()?.id()
     }
-}
 
-fn ended_by_itself(status: ExitStatus) -> Error {
-    Error::interrupted(format!(
-        "Envoy has ended by itself ({status}). Its own output above says why"
-    ))
+    fn describe_end(&mut self, status: ExitStatus) -> Error {
+        Error::interrupted(format!(
+            "Envoy has ended by itself ({status}). Its own log says why"
+        ))
+    }
 }

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::hint;
 use super::notes::{after_a_crash, after_a_disconnect, capacity, risks, store};
 use super::printer::Printer;
+use crate::drain_report;
 use crate::exit::{Exit, Failure};
 use crate::output::{DIM, GOOD, Output, STRONG, error_line, warning_line};
 use crate::progress::Progress;
@@ -110,6 +111,11 @@ impl Reporter for TerminalReporter {
             ),
             Event::Stopping => self.print_stopping(),
             Event::Waiting { work, limit } => self.print_waiting(work, limit),
+            Event::Drained(report) => {
+                for warning in drain_report::warnings(report) {
+                    self.print_warning(&warning);
+                }
+            }
             Event::Stopped => self.print_stopped(),
         }
     }

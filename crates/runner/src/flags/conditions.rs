@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
-use super::Supervisor;
+use super::Flags;
 
 const STATS: &str = "jwks_fetch_success$|downstream_global_cx_overflow$";
 
-impl Supervisor<'_> {
+impl Flags<'_> {
     /// Reads Envoy's statistics, notes when the issuer's keys have arrived, and warns if
     /// connections were refused at the limit.
     pub(super) fn check_conditions(&mut self) {

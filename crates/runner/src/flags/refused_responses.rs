@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use super::Supervisor;
+use super::Flags;
 use super::pace::LogThrottle;
 
 const CAUSE: &str = "Error dispatching received data: ";
@@ -24,7 +24,7 @@ pub struct RefusedResponses {
     has_logged: bool,
 }
 
-impl Supervisor<'_> {
+impl Flags<'_> {
     /// Warns now and then of an invalid response, and switches on the debug log of Envoy's HTTP
     /// client to learn the cause of the next one.
     pub(super) fn report_refused_response(&mut self, path: &str) {

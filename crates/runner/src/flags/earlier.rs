@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Supervisor;
+use super::Flags;
 use crate::change::{self, Effect};
 use crate::journal::{self, Configuration, Earlier, Followed};
 
@@ -20,7 +20,7 @@ pub struct Told {
     has_failure: bool,
 }
 
-impl Supervisor<'_> {
+impl Flags<'_> {
     /// Warns of what this configuration does to retries of requests from earlier ones, and if the
     /// store has refused the history.
     pub(super) fn warn_of_earlier_records(&mut self, followed: &Followed) {

@@ -4,37 +4,34 @@ use std::net::SocketAddr;
 
 use envoy_config::run::{Trust, forwarded_names, has_peer_as_caller};
 use idempotency_admin::Admin;
-use idempotency_console::reachable;
 
-use super::{Interruption, Supervisor, TICK, read_filter_loads};
+use super::{Flags, read_filter_loads};
 use crate::access_log::Contact;
-use crate::console::ReservedConsole;
+use crate::error::Error;
 use crate::event::{Event, Started};
 use crate::journal::Configuration;
 use crate::network;
 use crate::settle::PreparedSettle;
+use crate::supervisor::{Interruption, Kind as _, Supervisor};
 
-impl Supervisor<'_> {
+impl Flags<'_> {
     /// Waits until Envoy serves clients, starts the console and the settler, and reports the start
     /// with its warnings.
-    pub(super) fn start(
+    pub(super) fn start_serving(
         &mut self,
-        console: Option<ReservedConsole>,
-        settle: Option<PreparedSettle>,
+        supervisor: &mut Supervisor,
     ) -> Result<(), Interruption> {
         // While Envoy starts, so that no record is older than the history.
         let followed = self.journal.follow(&Configuration::from(&self.plugin));
-        let listen = self.wait_until_serving().inspect_err(|interruption| {
-            // After a signal, Envoy may have served requests, and the stop finds that out.
-            if !matches!(interruption, Interruption::Signal) {
-                self.journal
-                    .leave(&Configuration::from(&self.plugin), false);
-            }
-        })?;
+        let listen = self
+            .wait_until_serving(supervisor)
+            .map_err(|interruption| self.give_up_start(interruption))?;
         let proxy = &self.setup.options.proxy;
 
-        let opened = console
-            .map(|console| console.start(&self.plugin, self.admin.clone(), self.reporter.audit()));
+        let opened =
+            self.prepared.console.take().map(|console| {
+                console.start(&self.plugin, self.admin.clone(), self.reporter.audit())
+            });
         let console_url = match &opened {
             Some(Ok(console)) => Some(console.url.as_str()),
             Some(Err(_)) | None => None,
@@ -66,7 +63,7 @@ impl Supervisor<'_> {
             Some(Err(error)) => self.warn(&format!("the console can't start: {error}")),
             None => {}
         }
-        if let Some(settle) = settle {
+        if let Some(settle) = self.prepared.settle.take() {
             self.start_settle(settle);
         }
 
@@ -82,29 +79,52 @@ impl Supervisor<'_> {
     }
 
     /// Returns the address for clients, once Envoy has its filter and knows its store.
-    fn wait_until_serving(&mut self) -> Result<SocketAddr, Interruption> {
-        if self.setup.options.proxy.admin.is_some() {
-            // Only Envoy knows which port 0 stands for.
-            let files = self.files;
-            self.admin = self
-                .wait_for_envoy(|_| Admin::from_address(reachable(files.admin_address()?)).ok())?;
-        }
+    fn wait_until_serving(
+        &mut self,
+        supervisor: &mut Supervisor,
+    ) -> Result<SocketAddr, Interruption> {
+        let admin = supervisor
+            .wait_for_envoy(self, |flags| Admin::at(&flags.drain_options()?.admin).ok())?;
+        self.admin = admin;
+        supervisor.wait_until_live(self)?;
 
-        let listen = self.wait_for_envoy(|admin| admin.listener_address("ingress"))?;
-        if self.wait_for_envoy(read_filter_loads)?.rejected > 0 {
-            self.relay_output(TICK)?;
-            return Err(Interruption::NoFilter);
+        let listen =
+            supervisor.wait_for_envoy(self, |flags| flags.admin.listener_address("ingress"))?;
+        let loads = supervisor.wait_for_envoy(self, |flags| read_filter_loads(&flags.admin))?;
+        if loads.rejected > 0 {
+            supervisor.tick(self)?;
+            return Err(Interruption::Failed(Error::usage(format!(
+                "Envoy did not load the filter{}{}",
+                self.version_advice(),
+                self.take_held_log()
+            ))));
         }
 
         if self.setup.redis.is_some() {
             // Envoy doesn't wait for the slots of a Redis Cluster.
-            self.wait_for_envoy(|admin| {
-                admin
-                    .stats("^cluster.redis.membership_total$")
-                    .filter(|stats| stats.sum("membership_total") > 0)
+            supervisor.wait_for_envoy(self, |flags| {
+                let stats = flags.admin.stats("^cluster.redis.membership_total$");
+                stats.filter(|stats| stats.sum("membership_total") > 0)
             })?;
         }
         Ok(listen)
+    }
+
+    /// Turns a hang into a failure, and takes the configuration of a failed start out of the history.
+    fn give_up_start(&mut self, interruption: Interruption) -> Interruption {
+        let error = match interruption {
+            // Envoy may have served requests, and the stop finds that out.
+            Interruption::Signal => return Interruption::Signal,
+            Interruption::EnvoyHangs(hang) => Error::usage(format!(
+                "Envoy did not start: {hang}{}",
+                self.take_held_log()
+            )),
+            Interruption::Failed(error) => error,
+        };
+
+        self.journal
+            .leave(&Configuration::from(&self.plugin), false);
+        Interruption::Failed(error)
     }
 
     fn start_settle(&mut self, prepared: PreparedSettle) {

@@ -1,17 +1,18 @@
 //! Gives the running Envoy each change of the configuration file, and of the certificate for
 //! clients.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use idempotency_admin::Admin;
 use idempotency_manifest::File;
 
-use super::{Interruption, Supervisor, TICK, read_filter_loads};
+use super::{Flags, read_filter_loads};
 use crate::error::Error;
 use crate::event::Event;
 use crate::journal::Configuration;
 use crate::options::Options;
 use crate::plugin::Plugin;
+use crate::supervisor::{Interruption, Supervisor};
 use crate::watch::{Content, Watch};
 use crate::{acl, change, refusals};
 
@@ -26,6 +27,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub struct Watches {
     config: Option<Watch>,
     certificate: Option<Watch>,
+    served_certificate: Option<Content>,
 }
 
 enum Changed {
@@ -42,16 +44,16 @@ struct CertificateLoads {
 
 impl Watches {
     pub fn new(options: &Options) -> Self {
+        let tls = options.proxy.tls.clone();
+        let certificate = tls.map(|tls| Watch::together(vec![tls.chain, tls.key]));
+
         Self {
             config: options
                 .config_path
                 .as_deref()
                 .and_then(|path| Watch::new(path, options.config.bytes.clone())),
-            certificate: options
-                .proxy
-                .tls
-                .clone()
-                .map(|tls| Watch::together(vec![tls.chain, tls.key])),
+            served_certificate: certificate.as_ref().map(|watch| watch.content().clone()),
+            certificate,
         }
     }
 
@@ -63,40 +65,40 @@ impl Watches {
     }
 }
 
-impl Supervisor<'_> {
-    /// Applies each change of the configuration or the certificate, until a signal arrives or Envoy
-    /// ends.
-    pub(super) fn reload_until_signal(&mut self, mut watches: Watches) -> Result<(), Interruption> {
-        let mut served_certificate = watches
-            .certificate
-            .as_ref()
-            .map(|watch| watch.content().clone());
-        loop {
-            match self.wait(PAUSE, |_| watches.poll())? {
-                Some(Changed::Config(content)) => self.reload(content)?,
-                // Envoy would not read what it serves already.
-                Some(Changed::Certificate(content))
-                    if served_certificate.as_ref() == Some(&content) =>
-                {
+impl Flags<'_> {
+    /// Applies a change of the configuration or the certificate, if there is one.
+    pub(super) fn follow_files(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
+        match self.prepared.watches.poll() {
+            Some(Changed::Config(content)) => self.reload(supervisor, content)?,
+            // Envoy would not read what it serves already.
+            Some(Changed::Certificate(content))
+                if self.prepared.watches.served_certificate.as_ref() == Some(&content) =>
+            {
+                self.reporter.event(Event::Renewed);
+            }
+            Some(Changed::Certificate(content)) => match self.renew_certificate(supervisor)? {
+                Ok(()) => {
+                    self.prepared.watches.served_certificate = Some(content);
                     self.reporter.event(Event::Renewed);
                 }
-                Some(Changed::Certificate(content)) => match self.renew_certificate()? {
-                    Ok(()) => {
-                        served_certificate = Some(content);
-                        self.reporter.event(Event::Renewed);
-                    }
-                    Err(why) => self.warn(&format!("the previous certificate stays in use: {why}")),
-                },
-                None => {
-                    self.check_conditions();
-                    self.renew_history_entry();
-                }
+                Err(why) => self.warn(&format!("the previous certificate stays in use: {why}")),
+            },
+            None if self.checked_at.elapsed() > PAUSE => {
+                self.check_conditions();
+                self.renew_history_entry();
+                self.checked_at = Instant::now();
             }
+            None => {}
         }
+        Ok(())
     }
 
     /// Applies the new content of the configuration file, or reports why it can't be used.
-    fn reload(&mut self, content: Content) -> Result<(), Interruption> {
+    fn reload(
+        &mut self,
+        supervisor: &mut Supervisor,
+        content: Content,
+    ) -> Result<(), Interruption> {
         let name = self.setup.options.config.name.clone();
         let prepared = content.map_err(Error::usage).and_then(|bytes| {
             let file = File {
@@ -107,14 +109,17 @@ impl Supervisor<'_> {
         });
 
         match prepared {
-            Ok(plugin) => self.apply(plugin, &name)?,
+            Ok(plugin) => self.apply(supervisor, plugin, &name)?,
             Err(error) => self.reporter.event(Event::NotReloaded(&error)),
         }
         Ok(())
     }
 
     /// Gives Envoy the certificate, and waits until it has taken or refused it.
-    fn renew_certificate(&mut self) -> Result<Result<(), String>, Interruption> {
+    fn renew_certificate(
+        &mut self,
+        supervisor: &mut Supervisor,
+    ) -> Result<Result<(), String>, Interruption> {
         if let Some(tls) = &self.setup.options.proxy.tls
             && let Err(error) = idempotency_options::check_pair(tls)
         {
@@ -122,8 +127,8 @@ impl Supervisor<'_> {
         }
 
         // Without a limit, since nothing would offer this certificate again.
-        let before = self.wait(Duration::MAX, |supervisor| {
-            read_certificate_loads(&supervisor.admin)
+        let before = supervisor.wait(self, Duration::MAX, |flags| {
+            read_certificate_loads(&flags.admin)
         })?;
         let Some(before) = before else {
             return Ok(Err(NO_ANSWER.to_owned()));
@@ -132,8 +137,9 @@ impl Supervisor<'_> {
             return Ok(Err(error.message));
         }
 
-        let after =
-            self.wait_for_envoy(|admin| read_certificate_loads(admin).filter(|now| *now != before));
+        let after = supervisor.wait_for_envoy(self, |flags| {
+            read_certificate_loads(&flags.admin).filter(|now| *now != before)
+        });
         match after {
             Ok(after) if after.rejected == before.rejected => Ok(Ok(())),
             Ok(_) => Ok(Err(
@@ -194,11 +200,16 @@ impl Supervisor<'_> {
 
     /// Gives Envoy a checked configuration. If Envoy takes it, the journal, the console and the
     /// settler get it too; otherwise the failure is reported.
-    fn apply(&mut self, plugin: Plugin, name: &str) -> Result<(), Interruption> {
+    fn apply(
+        &mut self,
+        supervisor: &mut Supervisor,
+        plugin: Plugin,
+        name: &str,
+    ) -> Result<(), Interruption> {
         self.max_request_time = self.max_request_time.max(plugin.stop_limit());
         self.held_log = Some(Vec::new());
 
-        let pushed = match self.send_to_envoy(&plugin) {
+        let pushed = match self.send_to_envoy(supervisor, &plugin) {
             Err(Interruption::EnvoyHangs(_)) => Err(Error::usage(NO_ANSWER)),
             pushed => pushed?,
         };
@@ -231,20 +242,26 @@ impl Supervisor<'_> {
 
     /// Gives Envoy the filter and then its routes, and waits until it uses them. The inner error
     /// says why Envoy keeps the previous filter.
-    fn send_to_envoy(&mut self, plugin: &Plugin) -> Result<Result<(), Error>, Interruption> {
+    fn send_to_envoy(
+        &mut self,
+        supervisor: &mut Supervisor,
+        plugin: &Plugin,
+    ) -> Result<Result<(), Error>, Interruption> {
         let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
-        let (before, routes_before) =
-            self.wait_for_envoy(|admin| read_filter_loads(admin).zip(route_updates(admin)))?;
+        let (before, routes_before) = supervisor.wait_for_envoy(self, |flags| {
+            read_filter_loads(&flags.admin).zip(route_updates(&flags.admin))
+        })?;
 
         self.version += 1;
         if let Err(error) = self.files.write_filter(plugin, self.version) {
             return Ok(Err(error));
         }
-        let after =
-            self.wait_for_envoy(|admin| read_filter_loads(admin).filter(|now| *now != before))?;
+        let after = supervisor.wait_for_envoy(self, |flags| {
+            read_filter_loads(&flags.admin).filter(|now| *now != before)
+        })?;
         if after.rejected > before.rejected {
             // The reason is in the log, which arrives by another way.
-            self.relay_output(TICK)?;
+            supervisor.tick(self)?;
             return Ok(Err(Error::usage("Envoy rejected it")));
         }
 
@@ -252,9 +269,9 @@ impl Supervisor<'_> {
             self.warn(&format!("the time limits stay as they were, and so do the routes that pause payments: {error}"));
             return Ok(Ok(()));
         }
-        self.wait_for_envoy(|admin| {
+        supervisor.wait_for_envoy(self, |flags| {
             // One update for the routes of each of the two listeners.
-            route_updates(admin).filter(|now| *now >= routes_before + 2)
+            route_updates(&flags.admin).filter(|now| *now >= routes_before + 2)
         })?;
         Ok(Ok(()))
     }

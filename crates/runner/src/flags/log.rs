@@ -7,27 +7,31 @@ use envoy_config::run::PLUGIN;
 use idempotency::config::StoreConfig;
 use idempotency::store::embedded::{default_namespace, other_rules_warning};
 
-use super::{Interruption, Supervisor};
+use super::Flags;
 use crate::access_log::{AccessLogEntry, Contact};
 use crate::advice::Advice;
 use crate::envoy::Line;
 use crate::event::Event;
 use crate::network;
 
-impl Supervisor<'_> {
-    /// Blocks for `duration`, and reports the lines that Envoy prints meanwhile. Fails if Envoy
-    /// ends.
-    pub(super) fn relay_output(&mut self, duration: Duration) -> Result<(), Interruption> {
+const END_PAUSE: Duration = Duration::from_millis(10);
+
+impl Flags<'_> {
+    /// Blocks for `duration`, and reports the lines that Envoy prints meanwhile. Returns early
+    /// after the last line of an Envoy that has ended.
+    pub(super) fn relay_output(&mut self, duration: Duration) {
         let start = Instant::now();
         while let Some(left) = duration.checked_sub(start.elapsed()) {
-            match self.envoy.next_line(left) {
+            match self.lines.recv_timeout(left) {
                 Ok(Line::Access(line)) => self.report_access(&line),
                 Ok(Line::Log(line)) => self.report_log(&line),
-                Err(RecvTimeoutError::Timeout) => break,
-                Err(RecvTimeoutError::Disconnected) => return Err(Interruption::EnvoyEnded),
+                Err(RecvTimeoutError::Timeout) => return,
+                // The pause keeps a caller that waits for the process from spinning.
+                Err(RecvTimeoutError::Disconnected) => {
+                    return std::thread::sleep(left.min(END_PAUSE));
+                }
             }
         }
-        Ok(())
     }
 
     /// Reports the events and the advice that one line of the access log calls for, and tracks the
