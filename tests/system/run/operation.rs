@@ -212,7 +212,7 @@ fn assert_repeated_requests_got_one_note(running: &Running) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
+async fn a_stop_counts_streams_apart_from_downloads_and_waits_for_the_end_of_neither() {
     // Each response stops after one byte, and never ends.
     let service = RawService::start_with(|seen, _| {
         let head = match &*seen.path {
@@ -246,7 +246,7 @@ async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
         pending.head().await.unwrap();
         pending
     };
-    let (_events, download) = (begin("/events").await, begin("/download").await);
+    let (_events, _download) = (begin("/events").await, begin("/download").await);
 
     // The WebSocket and the events are the two streams, and the download is the one request.
     running.signal(libc::SIGTERM);
@@ -255,6 +255,5 @@ async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
         running.events("waiting").contains(&waiting)
     })
     .await;
-    download.abort();
     assert_eq!(running.exit_code().await, Some(0));
 }

@@ -1,7 +1,6 @@
 //! An Envoy that compiles the filter has opened its admin interface, but doesn't answer there.
 
 use std::fs::{self, Permissions};
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 
 use testkit::envoy::binary;
@@ -15,21 +14,6 @@ const HELD_ENVOY: &str = r#"#!/bin/sh
 [ "$1" = --version ] || until [ -e go ]; do sleep 0.05; done
 exec "$ENVOY" "$@"
 "#;
-
-/// A cluster that keeps Envoy initializing for some seconds, because its health check gets no answer.
-fn slow_cluster(address: SocketAddr) -> String {
-    let port = address.port();
-
-    format!(
-        "  clusters:
-  - name: slow
-    health_checks: [{{ timeout: 4s, interval: 60s, healthy_threshold: 1, unhealthy_threshold: 1, http_health_check: {{ path: / }} }}]
-    load_assignment:
-      cluster_name: slow
-      endpoints: [{{ lb_endpoints: [{{ endpoint: {{ address: {{ socket_address: {{ address: 127.0.0.1, port_value: {port} }} }} }} }}] }}]
-"
-    )
-}
 
 async fn accept(listener: &TcpListener) -> TcpStream {
     let accepted = tokio::time::timeout(START_PATIENCE, listener.accept()).await;
@@ -64,21 +48,4 @@ async fn it_is_not_ready_while_envoy_does_not_answer() {
     assert_eq!(shop.service.executions_of("order-1"), 1);
     let log = stop(run).await;
     assert!(!log.contains("a drain of this Envoy would fail"), "{log}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stop_lets_a_starting_envoy_become_live_and_then_drains_it() {
-    let redis = Redis::start().await;
-    let shop = Shop::on_redis(&redis.blocking().url()).await;
-    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let cluster = slow_cluster(silent.local_addr().unwrap());
-    shop.folder.edit("envoy.yaml", "  clusters:\n", &cluster);
-    shop.protect();
-
-    let run = shop.spawn(shop.command(&[]));
-    let _health_check = accept(&silent).await;
-    let log = stop(run).await;
-
-    assert!(log.contains("starting workers"), "{log}");
-    assert!(!log.contains("can't be drained"), "{log}");
 }

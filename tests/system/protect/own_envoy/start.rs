@@ -135,6 +135,10 @@ async fn wrong_options_get_a_clear_error() {
         ("--min-replicas=0 --console", "--console: "),
         ("--min-replicas=0 -- -c envoy.yaml", "-c after --"),
         ("--min-replicas=0 -- --restart-epoch 1", "no hot restarts"),
+        ("--min-replicas=0 -- --mode validate", "--mode after --"),
+        ("--min-replicas=0 -- --mode=init_only", "--mode after --"),
+        ("--min-replicas=0 -- --version", "--version after --"),
+        ("--min-replicas=0 -- -l warn -h", "-h after --"),
         (
             "--min-replicas=0 --store-password-file=missing",
             "store service has refused to start",
