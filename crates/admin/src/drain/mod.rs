@@ -35,7 +35,7 @@ pub use self::outcomes::Outcomes;
 pub use self::plan::Plan;
 pub use self::start::Start;
 use self::wait::Wait;
-pub use self::without_drain::wait_for_filter;
+pub use self::without_drain::{check_filter_is_visible, wait_for_filter};
 pub use self::work::Work;
 use crate::address::Address;
 use crate::error::Error;
@@ -55,9 +55,10 @@ pub enum Stop {
     No,
     /// With [`Drain::stop_envoy`].
     ByAdmin,
-    /// The caller must stop Envoy in any case. So once no payment runs, other requests get only a
-    /// few seconds.
-    BySignal,
+    BySignal {
+        /// If not, other requests get only a few seconds once no payment runs.
+        waits_for_all_requests: bool,
+    },
 }
 
 /// A drain that has passed its checks.

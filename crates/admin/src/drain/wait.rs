@@ -56,7 +56,7 @@ impl<'a> Wait<'a> {
         let closes_at_once = self.drain.envoy.closes_connections_at_once();
         let waited = match self.drain.stop {
             Stop::ByAdmin if closes_at_once => self.wait_for_stop(2 * self.drain.timeout)?,
-            Stop::BySignal => self.wait_for_stop(self.drain.timeout)?,
+            Stop::BySignal { .. } => self.wait_for_stop(self.drain.timeout)?,
             Stop::No | Stop::ByAdmin => self.wait_for_connections()?,
         };
 
@@ -160,7 +160,14 @@ impl<'a> Wait<'a> {
 
     /// `None` if this work gets the drain's whole time.
     fn grace_left(&self, work: &Work) -> Option<Duration> {
-        (self.drain.stop == Stop::BySignal && !work.may_have_payments())
+        let has_grace = matches!(
+            self.drain.stop,
+            Stop::BySignal {
+                waits_for_all_requests: false
+            }
+        );
+
+        (has_grace && !work.may_have_payments())
             .then(|| GRACE.saturating_sub(self.grace_start.elapsed()))
     }
 

@@ -5,6 +5,10 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use idempotency_manifest::{File, Node};
+use idempotency_model::envoy::Bootstrap;
+
+use super::call::Call;
 use super::work::RELEASES;
 use crate::address::Address;
 use crate::client::Admin;
@@ -12,6 +16,49 @@ use crate::stats::Stats;
 
 /// Short, because payments keep arriving, and there is only a moment between two of them.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
+const CLAIMS: &str = "idempotency.in_flight";
+const WRITES: &str = "idempotency.outbox";
+
+/// Fails if Envoy's `file` hides from every stop whether a payment runs.
+pub fn check_filter_is_visible(file: &File) -> Result<(), String> {
+    let documents = Node::parse_all(&String::from_utf8_lossy(&file.bytes)).unwrap_or_default();
+    let Some(bootstrap) = documents.first().map(Bootstrap::from) else {
+        return Ok(());
+    };
+    let refuse = |cause: &str, remedy: &str| {
+        Err(format!(
+            "{}: {cause}, so a stop can't tell whether a payment is running, and would cut it off\n  -> \
+             {remedy} in your Envoy's file, and run `idempotency protect`",
+            file.name
+        ))
+    };
+
+    if bootstrap.allows_admin_path(&Call::Stats.path_and_query()) == Some(false) {
+        return refuse(
+            "the admin interface doesn't allow /stats",
+            "add `prefix: /stats` to allow_paths",
+        );
+    }
+
+    // The names of the native module's statistics depend on its settings.
+    let is_wasm = || {
+        file.manifest()
+            .is_ok_and(|manifest| manifest.filters.iter().all(|filter| !filter.is_native))
+    };
+    for gauge in [CLAIMS, WRITES] {
+        let name = format!("wasmcustom.{gauge}");
+        let is_kept = bootstrap
+            .stats_matcher()
+            .and_then(|matcher| matcher.kept().contains(&name));
+        if is_kept == Some(false) && is_wasm() {
+            return refuse(
+                &format!("the stats_matcher hides {name}"),
+                "keep all statistics whose names contain `downstream_` or `idempotency`",
+            );
+        }
+    }
+    Ok(())
+}
 
 /// Returns at the first moment at which the filter has no claim and no pending write. At the
 /// `deadline`, it fails if a result may be lost, with a clause that says why.
@@ -32,10 +79,7 @@ pub fn wait_for_filter(address: &Address, deadline: Instant) -> Result<(), Strin
 }
 
 fn check_idle(stats: &Stats, harmless_writes: u64) -> Result<(), String> {
-    for (gauge, allowed) in [
-        ("idempotency.in_flight", 0),
-        ("idempotency.outbox", harmless_writes),
-    ] {
+    for (gauge, allowed) in [(CLAIMS, 0), (WRITES, harmless_writes)] {
         if !stats.names().any(|name| name.ends_with(gauge)) {
             return Err(format!("Envoy's statistics don't include {gauge}"));
         }

@@ -215,6 +215,7 @@ impl Kind for Flags<'_> {
             admin,
             keep_open: Vec::new(),
             timeout: self.max_request_time,
+            waits_for_all_requests: false,
         })
     }
 

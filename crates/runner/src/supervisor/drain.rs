@@ -14,6 +14,8 @@ pub struct DrainOptions {
     pub admin: Address,
     pub keep_open: Vec<String>,
     pub timeout: Duration,
+    /// If not, other requests get only a few seconds once no payment runs.
+    pub waits_for_all_requests: bool,
 }
 
 /// The report of a drain that has finished, or why the end of Envoy may cut off a payment.
@@ -98,7 +100,9 @@ impl DrainOptions {
         let options = Options {
             keep_open: &self.keep_open,
             timeout: self.timeout,
-            stop: Stop::BySignal,
+            stop: Stop::BySignal {
+                waits_for_all_requests: self.waits_for_all_requests,
+            },
         };
         Drain::prepare(&self.admin, &options)
     }

@@ -114,6 +114,51 @@ async fn a_payment_that_outlasts_the_drain_timeout_makes_the_stop_fail() {
     assert!(run.output().contains("may have cut off payments"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_chosen_drain_timeout_also_applies_to_requests_that_no_rule_covers() {
+    let shop = Shop::on_redis("redis://127.0.0.1:1").await;
+    let slow = Reply::ok("export").after(Duration::from_secs(7));
+    shop.service.respond("/export", slow);
+    let run = shop.start(&["--drain-timeout=1m"]).await;
+
+    let client = Client::connect(shop.ingress.addr(), Protocol::Http1).await;
+    let pending = client.start(&Request::get("/export")).await.unwrap();
+    eventually("the request runs", async || {
+        !shop.service.requests().is_empty()
+    })
+    .await;
+    stop(run).await;
+
+    assert_eq!(pending.finish().await.unwrap().text(), "export");
+    assert_eq!(shop.service.requests().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_starts_if_a_stop_could_not_see_the_running_payments() {
+    for (setting, message) in [
+        (
+            "stats_config: { stats_matcher: { inclusion_list: { patterns: [{ prefix: http. }] } } }",
+            "the stats_matcher hides wasmcustom.idempotency.in_flight",
+        ),
+        (
+            "admin: { address: { socket_address: { address: 127.0.0.1, port_value: PORT } }, allow_paths: [{ exact: /ready }] }",
+            "doesn't allow /stats",
+        ),
+    ] {
+        let shop = Shop::on_redis("redis://127.0.0.1:1").await;
+        let setting = setting.replace("PORT", &shop.admin.number().to_string());
+        if setting.starts_with("admin") {
+            let line = format!("  admin: {}\n", shop.admin.addr());
+            shop.folder.edit("idempotency.yaml", &line, "");
+        }
+        let start = format!("{setting}\nstatic_resources:");
+        shop.folder.edit("envoy.yaml", "static_resources:", &start);
+        shop.protect();
+
+        shop.assert_refused(shop.command(&[]), message).await;
+    }
+}
+
 /// The test's patience is far below the drain's time limit, for which an idle connection would
 /// wait.
 #[tokio::test(flavor = "multi_thread")]

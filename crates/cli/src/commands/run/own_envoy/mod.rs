@@ -30,6 +30,9 @@ pub struct OwnEnvoyArgs {
     keep_open: Vec<String>,
     /// How long a stop waits for running requests [default: a little more than the longest time
     /// that a payment can take, and at least 130s].
+    ///
+    /// Without this option, other requests get only 5 seconds once no payment runs. With it, they get
+    /// the whole time, so an event stream that never ends holds up the stop.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = OWN_ENVOY)]
     drain_timeout: Option<Duration>,
     /// Further arguments for Envoy, such as `-- --concurrency 2`.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use idempotency::config::Config;
 use idempotency_admin::address::Address;
+use idempotency_admin::drain::check_filter_is_visible;
 use idempotency_manifest::File;
 use idempotency_options::{EnvoySection, Store};
 use idempotency_runner::{DrainOptions, OwnEnvoy, StoreServiceOptions, stop_limit};
@@ -185,10 +186,13 @@ fn drain(
         return Ok(None);
     };
 
+    check_filter_is_visible(&last.file.file).map_err(Failure::usage)?;
+
     Ok(Some(DrainOptions {
         admin: Address::parse(&url).map_err(Failure::usage)?,
         keep_open: args.own_envoy.keep_open.clone(),
         timeout,
+        waits_for_all_requests: args.own_envoy.drain_timeout.is_some(),
     }))
 }
 
