@@ -58,7 +58,7 @@ impl Harm {
             | Code::RuleStatuses | Code::SamePrefix | Code::ScopeJwt | Code::StopIteration
             | Code::StorePerPod | Code::StoreServiceHttp2 | Code::StoreServiceToken
             | Code::StreamIdleTimeout | Code::TrustRouteRetries | Code::UnknownKind
-            | Code::UnreadFile | Code::UpgradeFilters => Self::Failures,
+            | Code::UnfilledVariable | Code::UnreadFile | Code::UpgradeFilters => Self::Failures,
 
             Code::Config | Code::ScopeForgeable | Code::StoreEviction | Code::StorePersistence
             | Code::StoreReplica => Self::ChosenRisk,

@@ -790,6 +790,12 @@ codes! {
             downtime](operate/upgrade.md#planned-downtime). A comment with this code accepts every \
             later uncertain change too, but never a change that the files prove.",
     }
+    UnfilledVariable = "unfilled-variable" {
+        meaning: "`run` refuses a file in which nothing has filled in a variable, such as `${API_KEY}`. Envoy \
+            would take that text for the value, so whoever sends it would get in. Comments don't count.",
+        remedy: "Fill in the template before `run` starts. If the text is no variable, as in Lua or in a \
+            response's body, accept it with the comment `# validate --allow unfilled-variable@NAME`.",
+    }
     UnknownKind = "unknown-kind" {
         meaning: "The `kind` of a mesh's resource is mistyped, so Kubernetes refuses the resource and it is \
             not checked.",

@@ -23,6 +23,7 @@ mod report;
 mod rules;
 mod run_store;
 mod spelling;
+mod unfilled;
 
 use std::path::PathBuf;
 
@@ -53,6 +54,7 @@ pub use crate::rules::config::{rule_warnings, run_warnings};
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
 pub use crate::rules::retry::{describe_retries, describe_retry, group_by_retry};
 pub use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
+pub use crate::unfilled::check_filled_in;
 
 /// What to check, and how. The fields are the arguments of `idempotency validate`.
 #[derive(Debug, Clone, Default)]

@@ -26,6 +26,9 @@ pub const URL: &str = "IDEMPOTENCY_REDIS_URL";
 /// Where the user and the password are set.
 pub const LOGIN_ADVICE: &str = "check --redis-user, and REDIS_PASSWORD or --redis-password-file";
 
+const ASKS_FOR_PASSWORD: &str = "it asks for a password";
+const REFUSES_PASSWORD: &str = "the user or the password is refused";
+
 /// An allowance for the work of Redis that no command can time: receiving a pipeline, and sending
 /// the replies.
 const ROUND_TRIP: Duration = Duration::from_micros(300);
@@ -360,6 +363,11 @@ pub(crate) fn is_acl_refusal(error: &RedisError) -> bool {
         .any(|words| said.contains(words))
 }
 
+/// Whether a server has refused the login. One error can have the failures of several servers.
+pub(crate) fn is_refused_login(error: &Error) -> bool {
+    error.message.contains(ASKS_FOR_PASSWORD) || error.message.contains(REFUSES_PASSWORD)
+}
+
 /// Whether Redis has answered `NOAUTH`. The error of a pipeline has that code only in its text.
 fn asks_for_password(error: &RedisError) -> bool {
     error.code() == Some("NOAUTH") || error.to_string().contains("NOAUTH")
@@ -412,10 +420,10 @@ impl Peer {
             "this is a replica: give the primary's address".to_owned()
         } else if asks_for_password(error) {
             format!(
-                "it asks for a password: set {PASSWORD}, or name a file with --redis-password-file{flaw}"
+                "{ASKS_FOR_PASSWORD}: set {PASSWORD}, or name a file with --redis-password-file{flaw}"
             )
         } else if code == "WRONGPASS" || error.kind() == ErrorKind::AuthenticationFailed {
-            format!("the user or the password is refused: {LOGIN_ADVICE} ({said}){flaw}")
+            format!("{REFUSES_PASSWORD}: {LOGIN_ADVICE} ({said}){flaw}")
         } else if code == "NOPERM" {
             format!(
                 "the user may not do this: give it the permissions that docs/deploy/redis.md#permissions lists ({said})"

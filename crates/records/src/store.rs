@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use idempotency_sql_store::Location;
+use idempotency_sql_store::{self as sql, Location};
 
-use crate::Error;
 pub use crate::connection::{Load, Records};
 pub use crate::kind::Kind;
 use crate::session::{self, Session};
 use crate::sql_store::Database;
+use crate::{Error, ErrorKind};
 
 #[derive(Debug, Clone)]
 pub enum Store {
@@ -20,6 +20,16 @@ pub enum Store {
     },
 }
 
+/// What a store says to the user and the password.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Login {
+    Accepted,
+    /// With the message for the operator.
+    Refused(String),
+    /// The store is down, or has failed for another reason.
+    Unknown,
+}
+
 impl Store {
     /// Connects to the store, and never creates one.
     pub fn open(&self) -> Result<Box<dyn Records>, Error> {
@@ -29,6 +39,24 @@ impl Store {
                 Box::new(Database::open(location, self.kind(), *timeout)?)
             }
         })
+    }
+
+    /// Logs in, and changes nothing.
+    pub fn try_login(&self) -> Login {
+        match self {
+            Self::Redis(store) => match ping(store) {
+                Ok(()) => Login::Accepted,
+                Err(error) if session::is_refused_login(&error) => Login::Refused(error.message),
+                // The user has no permission for PING.
+                Err(error) if error.kind == ErrorKind::Denied => Login::Accepted,
+                Err(_) => Login::Unknown,
+            },
+            Self::Database { location, timeout } => match location.has_table(*timeout) {
+                Ok(_) => Login::Accepted,
+                Err(error) if sql::is_refused_login(&error) => Login::Refused(error.message),
+                Err(_) => Login::Unknown,
+            },
+        }
     }
 
     /// The addresses or the path, without credentials.
@@ -52,4 +80,10 @@ impl Store {
             } => Kind::Postgres,
         }
     }
+}
+
+/// Without a password, a connection opens, and only its first command fails.
+fn ping(store: &session::Store) -> Result<(), Error> {
+    let mut session = Session::open_seed(store.clone())?;
+    session.seed().query(&redis::cmd("PING"))
 }

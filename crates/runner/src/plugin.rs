@@ -6,7 +6,9 @@ use envoy_config::defaults::TIMEOUT;
 use envoy_config::max_client_wait;
 use envoy_config::run::{ForwardedKey, HiddenHeader};
 use idempotency::config::{Config, ConfigWarning, InFlight};
-use idempotency_lint::{Code, allowed_by_comments, allowed_warnings, rule_warnings, run_warnings};
+use idempotency_lint::{
+    Code, allowed_by_comments, allowed_warnings, check_filled_in, rule_warnings, run_warnings,
+};
 use idempotency_manifest::{File, Node};
 use idempotency_options::Completed;
 
@@ -36,6 +38,7 @@ impl Plugin {
     /// Completes the file's configuration with the settings of `run`, checks it, and works out the
     /// time limits.
     pub fn load(file: &File, setup: &Setup<'_>) -> Result<Self, Error> {
+        check_filled_in(file, &[])?;
         let source = file.plugin(None)?;
         let has_file = setup.options.config_path.is_some();
         let completed =

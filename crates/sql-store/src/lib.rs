@@ -41,6 +41,7 @@ pub use self::location::{Location, Opened, Purpose, URL};
 pub use self::marker::Marker;
 pub use self::postgres::{
     ASYNCHRONOUS_STANDBYS, PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA, Standbys,
+    is_refused_login,
 };
 pub use self::server::ServerKind;
 pub use self::sqlite::{Configurations, DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};

@@ -13,6 +13,7 @@ pub mod token;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use idempotency_lint::check_filled_in;
 use idempotency_manifest::{File, Node};
 use idempotency_model::envoy::{Cluster, Listener};
 use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
@@ -36,7 +37,6 @@ pub struct LastOutput {
     admin_address: Option<Node>,
     /// The addresses at which Envoy calls the store or the store service.
     store_addresses: Vec<SocketAddr>,
-    /// The names of the inputs that have changed since.
     edited: Vec<String>,
     /// Set if it was written from other settings than those that name it.
     shared: Option<SharedOutput>,
@@ -129,6 +129,20 @@ impl LastOutput {
         })
     }
 
+    /// The same file with other `bytes`, which were made from the present inputs.
+    pub fn with_content(&self, bytes: &[u8]) -> Result<Self, Failure> {
+        let file = File {
+            name: self.file.file.name.clone(),
+            bytes: bytes.to_vec(),
+        };
+
+        Ok(Self {
+            path: self.path.clone(),
+            folder: self.folder.clone(),
+            ..Self::from_file(ConfigFile::parse(file, None)?)?
+        })
+    }
+
     /// `None` for the embedded store, and for a file of `envoy-snippet`.
     pub fn store(&self) -> Option<&StoreSettings> {
         self.notes.as_ref().map(|notes| &notes.store)
@@ -138,6 +152,30 @@ impl LastOutput {
     pub fn local_store_service(&self) -> Option<SocketAddr> {
         let listen = self.store()?.service?;
         self.store_addresses.contains(&listen).then_some(listen)
+    }
+
+    /// Whether its notes say that `seen_by_envoy.address` is the address of `store_service`.
+    pub fn calls_other_store_service(&self) -> bool {
+        self.notes
+            .as_ref()
+            .is_some_and(|notes| notes.calls_other_store_service)
+    }
+
+    /// Fails if it is still a template. The comments that accept a variable count in both of its
+    /// inputs too, because an output in JSON has none.
+    pub fn check_filled_in(&self, settings: &File) -> Result<(), Failure> {
+        let bootstrap = settings.plugin(None).ok().and_then(|plugin| {
+            let (bootstrap, _) = EnvoySection::paths_despite_errors(&plugin, &settings.name)?;
+            File::read(&bootstrap).ok()
+        });
+
+        let sources: Vec<&File> = [settings].into_iter().chain(&bootstrap).collect();
+        Ok(check_filled_in(&self.file.file, &sources)?)
+    }
+
+    /// The names of the inputs that are known to have changed since it was written.
+    pub fn edited(&self) -> &[String] {
+        &self.edited
     }
 
     /// Fails if other settings have written it, because it may name their store.
@@ -188,18 +226,20 @@ impl LastOutput {
 }
 
 /// Returns the output that the settings have `named`. If an edit has changed or broken that name,
-/// the only output of these settings in their folder takes its place.
+/// it searches for their output.
 fn locate(settings: &File, named: Option<PathBuf>) -> Result<Option<PathBuf>, Failure> {
-    if named.as_deref().is_some_and(has_content) {
+    let is_output = |path: &Path| has_content(path) && ConfigFile::read(path, None).is_ok();
+    if named.as_deref().is_some_and(is_output) {
         return Ok(named);
     }
 
-    let mut found = search::outputs_of_protect(settings.name.as_ref(), &[]);
-    if found.len() == 1 {
-        return Ok(found.pop());
+    if let Some(found) = search::last_output(settings) {
+        return Ok(Some(found));
     }
 
     match named {
+        // The reader says what is wrong with it.
+        Some(path) if has_content(&path) => Ok(Some(path)),
         Some(path) => Err(Failure::usage(format!(
             "{} is missing or empty. This command reads the file that Envoy loads, so run `idempotency protect` first",
             path.display()

@@ -17,6 +17,7 @@ const SOURCE: &str = "source";
 const SOURCE_FOLDER: &str = "source_folder";
 const SETTINGS: &str = "settings";
 const STORE_FINDINGS: &str = "store_findings";
+const OTHER_STORE_SERVICE: &str = "calls_other_store_service";
 const SETTINGS_DIGEST: &str = "settings_digest";
 const BOOTSTRAP_DIGEST: &str = "bootstrap_digest";
 /// Enough to tell an edit; nothing relies on a digest against forgery.
@@ -31,6 +32,9 @@ pub struct Notes {
     /// The codes of the findings that the store had when `protect` last asked it. `None` if the file
     /// doesn't say.
     pub store_findings: Option<Vec<String>>,
+    /// Whether `seen_by_envoy.address` is the address of `store_service`. Nothing else in the output
+    /// then shows that `run` must start no store service.
+    pub calls_other_store_service: bool,
     settings_digest: String,
     bootstrap_digest: String,
 }
@@ -39,12 +43,16 @@ impl Notes {
     pub fn new(section: &EnvoySection, settings: &ConfigFile, bootstrap: &File) -> Self {
         let source = Path::new(&settings.file.name).file_name();
         let output = section.path(&section.output);
+        let seen_address = section.seen_by_envoy.address.as_ref();
+        let seen_address = seen_address.and_then(|address| address.parse().ok());
 
         Self {
             source: source.unwrap_or_default().to_string_lossy().into_owned(),
             source_folder: folder_from(Path::new(&settings.file.name), &output),
             store: section.store.clone(),
             store_findings: None,
+            calls_other_store_service: seen_address.is_some()
+                && seen_address == section.store.service,
             settings_digest: digest_of_settings(&settings.plugin),
             bootstrap_digest: digest_of_bootstrap(bootstrap),
         }
@@ -72,6 +80,7 @@ impl Notes {
             source_folder: notes.text_field(SOURCE_FOLDER).map(str::to_owned),
             store,
             store_findings: notes.text_field(STORE_FINDINGS).map(words),
+            calls_other_store_service: notes.flag(OTHER_STORE_SERVICE),
             settings_digest: text(SETTINGS_DIGEST),
             bootstrap_digest: text(BOOTSTRAP_DIGEST),
         }))
@@ -90,6 +99,10 @@ impl Notes {
 
         if let Some(codes) = &self.store_findings {
             lines.push(format!("{STORE_FINDINGS}: {}", json!(codes.join(" "))));
+        }
+
+        if self.calls_other_store_service {
+            lines.push(format!("{OTHER_STORE_SERVICE}: true"));
         }
 
         lines.push(format!("{SETTINGS_DIGEST}: \"{}\"", self.settings_digest));
@@ -152,6 +165,11 @@ impl Notes {
             .into_iter()
             .any(|bytes| self.bootstrap_digest == digest(bytes))
     }
+}
+
+/// Whether two files for Envoy differ at most in line ends, comments and layout.
+pub fn has_same_content(left: &File, right: &File) -> bool {
+    digest_of_bootstrap(left) == digest_of_bootstrap(right)
 }
 
 /// The path from the folder of `output` to that of `settings`.

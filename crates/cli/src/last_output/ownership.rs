@@ -6,9 +6,9 @@ use idempotency_manifest::File;
 use idempotency_options::EnvoySection;
 
 use super::notes::Notes;
-use super::search::files_for_envoy;
+use super::search::{files_for_envoy, source_in_heading};
 use crate::exit::Failure;
-use crate::generated::text::{PROTECT_HEADING, is_one_file, is_same_place};
+use crate::generated::text::{is_one_file, is_same_place};
 
 /// An output that some settings name, although `protect` wrote it from another file.
 pub struct SharedOutput {
@@ -92,13 +92,4 @@ fn named_output(settings: &Path) -> Option<PathBuf> {
     let (_bootstrap, output) = EnvoySection::paths_despite_errors(&plugin, &file.name)?;
 
     Some(output)
-}
-
-/// An output for the embedded store has no notes, but its first line names its settings too.
-fn source_in_heading(output: &File) -> Option<String> {
-    let text = String::from_utf8_lossy(&output.bytes);
-    let sources = text.strip_prefix(&format!("# {PROTECT_HEADING} from "))?;
-    let (settings, _bootstrap) = sources.split_once(" and ")?;
-
-    Some(settings.to_owned())
 }

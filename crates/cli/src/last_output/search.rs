@@ -7,15 +7,56 @@ use std::path::{Path, PathBuf};
 use idempotency_manifest::File;
 use idempotency_manifest::PROTECT_NOTES;
 use idempotency_options::EnvoySection;
+use regex_lite::Regex;
 
 use super::notes::Notes;
+use crate::generated::text::PROTECT_HEADING;
 
-/// The files that `protect` has written from `settings`, beside that file or beside `others`.
-pub fn outputs_of_protect(settings: &Path, others: &[&Path]) -> Vec<PathBuf> {
-    find(settings, others, |file| has_notes_of(file, settings))
+/// The file that `protect` has written from `settings`: the one that a line of theirs still names,
+/// or else the only one in their folder.
+pub fn last_output(settings: &File) -> Option<PathBuf> {
+    let path = Path::new(&settings.name);
+    let source = path.file_name().unwrap_or_default();
+    let is_output = |file: &File| {
+        let has_heading =
+            || !has_notes(file) && source_in_heading(file).is_some_and(|name| *source == *name);
+        has_notes_of(file, path) || has_heading()
+    };
+
+    let text = String::from_utf8_lossy(&settings.bytes);
+    let named = output_in_text(&text).map(|name| path.with_file_name(name));
+    if let Some(named) = named
+        && File::read(&named).is_ok_and(|file| is_output(&file))
+    {
+        return Some(named);
+    }
+
+    let mut found = find(path, &[], is_output);
+    if found.len() > 1 && !text.contains("output") {
+        // The others are copies, such as a backup.
+        found.retain(|path| path.ends_with(EnvoySection::default_output(path)));
+    }
+    found.pop().filter(|_| found.is_empty())
 }
 
-/// The same, and the files that `envoy-snippet --into` has written from it.
+/// The value of `output` in settings that can't be parsed.
+fn output_in_text(text: &str) -> Option<&str> {
+    let setting = Regex::new(r#"(?m)^[^#\n]*\boutput"?:\s*["']?([^\s"',}]+)"#).ok()?;
+
+    Some(setting.captures(text)?.get(1)?.as_str())
+}
+
+/// An output for the embedded store has no notes, but its first line names its settings too.
+pub(super) fn source_in_heading(output: &File) -> Option<String> {
+    let text = String::from_utf8_lossy(&output.bytes);
+    let sources = text.strip_prefix(&format!("# {PROTECT_HEADING} from "))?;
+    let (settings, _bootstrap) = sources.split_once(" and ")?;
+
+    Some(settings.to_owned())
+}
+
+/// The files that `protect` or `envoy-snippet --into` has written from `settings`, beside that file
+/// or beside `others`.
 pub fn all_outputs(settings: &Path, others: &[&Path]) -> Vec<PathBuf> {
     let source = settings.file_name().unwrap_or_default().display();
     let heading = format!("# Generated from {source} and ");
@@ -50,9 +91,13 @@ pub(super) fn files_for_envoy(folder: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+fn has_notes(file: &File) -> bool {
+    String::from_utf8_lossy(&file.bytes).contains(PROTECT_NOTES)
+}
+
 fn has_notes_of(file: &File, settings: &Path) -> bool {
     // Most files need not be parsed.
-    if !String::from_utf8_lossy(&file.bytes).contains(PROTECT_NOTES) {
+    if !has_notes(file) {
         return false;
     }
 

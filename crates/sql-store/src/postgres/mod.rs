@@ -31,6 +31,7 @@ use self::clock::Reading;
 pub use self::connector::Connector;
 use self::monitor::{Findings, Monitor};
 pub use self::server::{PASSWORD, Postgres};
+pub use self::session::is_refused_login;
 use self::session::{Failure, Parameter, Session};
 use self::size::Files;
 use self::stalls::HIDDEN_ACTIVITY;

@@ -213,17 +213,20 @@ fn connect(
 
 /// Adds to the error of a refused login what seems wrong with the password.
 fn with_password_flaw(mut error: Error, server: &Postgres, hosts: &[Config]) -> Error {
-    let is_refused =
-        error.message.ends_with(&login_advice()) || error.message.contains("authentication failed");
     let password = hosts.first().and_then(Config::get_password);
 
-    if is_refused
+    if is_refused_login(&error)
         && let Some(password) = password.map(String::from_utf8_lossy)
         && let Some(flaw) = password_flaw(&password, server.password_file.as_deref())
     {
         error.message = format!("{}: {flaw}", error.message);
     }
     error
+}
+
+/// Whether the server has refused the user or the password. PgBouncer says so only in words.
+pub fn is_refused_login(error: &Error) -> bool {
+    error.message.contains(&login_advice()) || error.message.contains("authentication failed")
 }
 
 fn login_advice() -> String {

@@ -27,11 +27,12 @@ const OF_MESHES: [Code; 11] = [
     Code::UnknownKind,
 ];
 
-/// The codes that only a running store can cause.
-const OF_STORES: [Code; 3] = [
+/// The codes that only a running store or a start of `run` can cause.
+const OF_DEPLOYMENTS: [Code; 4] = [
     Code::StoreEviction,
     Code::StorePersistence,
     Code::StoreReplica,
+    Code::UnfilledVariable,
 ];
 
 #[test]
@@ -57,7 +58,7 @@ fn each_remedy_ends_its_warning_and_causes_no_other() {
 /// single bootstrap can get, and each remedy for a route that falls back to inline.
 fn assert_each_code_and_remedy_has_a_row(followed: &[String]) {
     let of_bootstraps = Code::ALL.iter().filter(|code| {
-        !OF_MESHES.contains(code) && !OF_STORES.contains(code) && !needs_against(**code)
+        !OF_MESHES.contains(code) && !OF_DEPLOYMENTS.contains(code) && !needs_against(**code)
     });
     let mut missing: Vec<String> = of_bootstraps.map(|code| format!("[{code}]")).collect();
     missing.extend(remedy::ALL.iter().map(ToString::to_string));

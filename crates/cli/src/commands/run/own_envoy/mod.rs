@@ -57,15 +57,20 @@ impl OwnEnvoyArgs {
 /// Returns the output to start, if the `settings` are for the user's own Envoy. An error in them
 /// doesn't matter then, because it is an edit that nobody has applied.
 pub fn find_output(args: &Args, settings: &File) -> Result<Option<LastOutput>, Failure> {
-    let is_for_own_envoy = match settings.plugin(None) {
-        Ok(plugin) => plugin.envoy().is_some() && plugin.run().is_none(),
-        Err(_) => args.proxy.upstream.is_none(),
-    };
-    if !is_for_own_envoy {
+    let plugin = settings.plugin(None).ok();
+    let has_envoy = plugin
+        .as_ref()
+        .is_some_and(|plugin| plugin.envoy().is_some());
+    let has_run = plugin.as_ref().is_some_and(|plugin| plugin.run().is_some());
+    if has_envoy && !has_run {
+        return LastOutput::read_for(settings);
+    }
+    if args.proxy.upstream.is_some() || (has_run && !has_envoy) {
         return Ok(None);
     }
 
-    LastOutput::read_for(settings)
+    // No Envoy can be generated from these settings. Without an output, that error is the clearer one.
+    Ok(LastOutput::read_for(settings).ok().flatten())
 }
 
 pub fn run(
@@ -76,6 +81,7 @@ pub fn run(
 ) -> Result<Exit, Failure> {
     checks::refuse_options_of_generated_envoy(args, settings)?;
     last.check_owner()?;
+    last.check_filled_in(settings)?;
 
     let config = Loaded::new(&last.file.file, &last.file.plugin)?.config;
     let options = options::build(args, settings, last, &config, output)?;

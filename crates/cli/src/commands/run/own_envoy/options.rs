@@ -141,15 +141,16 @@ fn token_variable(config: &Config) -> Option<String> {
     name.filter(|name| std::env::var_os(name).is_none_or(|token| token.is_empty()))
 }
 
-/// Whether `seen_by_envoy.address` is set. The output shows that only if it differs from the
-/// address at which the store service listens.
+/// Whether `seen_by_envoy.address` is set. An output of 0.11.0 or earlier shows that only if it
+/// differs from the address at which the store service listens.
 fn names_other_store_service(settings: &File, last: &LastOutput) -> bool {
     let section = settings
         .plugin(None)
         .ok()
         .and_then(|plugin| EnvoySection::read(&plugin, &settings.name).ok().flatten());
+    let is_set = section.is_some_and(|section| section.seen_by_envoy.address.is_some());
 
-    last.is_current() && section.is_some_and(|section| section.seen_by_envoy.address.is_some())
+    last.calls_other_store_service() || (last.is_current() && is_set)
 }
 
 fn login_arguments(args: &Args) -> Result<Vec<OsString>, Failure> {
