@@ -221,7 +221,10 @@ impl File {
     fn follow_references(&self, mut top_level: Vec<Node>) -> Result<Documents, InputError> {
         // A dump has what Envoy read from other files.
         if top_level.iter().any(dump::is_dump) {
-            top_level.iter_mut().for_each(dump::keep_what_is_in_use);
+            for document in &mut top_level {
+                dump::keep_what_is_in_use(document);
+                document.join_split_dump();
+            }
             return Ok(Documents {
                 top_level,
                 ..Documents::default()

@@ -52,6 +52,7 @@ mod proto;
 mod reading;
 mod set;
 mod span;
+pub mod split;
 mod syntax;
 mod template;
 mod unreadable;

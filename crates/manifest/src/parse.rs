@@ -24,6 +24,24 @@ impl Node {
         Ok(documents)
     }
 
+    /// Parses one document as Envoy does, and respells nothing, so that its JSON means the same to
+    /// Envoy. `None` if Envoy would refuse the text, or might read it differently.
+    pub fn parse_for_envoy(text: &str) -> Option<Self> {
+        Self::parse_all(text).ok()?;
+        // The repair of tabs also changes those in strings.
+        if text.contains('\t') && !is_json(text) {
+            written::parse_yaml(text, 0, &mut Extent::default()).ok()?;
+        }
+
+        let (documents, is_json) = parse_untyped(text, 0, &mut Extent::default()).ok()?;
+        let reading = Reading {
+            reader: Reader::Envoy,
+            is_json,
+        };
+        // Envoy reads only the first.
+        reading.node(documents.first()?).ok()
+    }
+
     /// Parses a plugin configuration, with the types of YAML 1.2.
     pub fn parse_as_written(text: &str) -> Result<Vec<Self>, Error> {
         let (documents, is_json) = parse_untyped(text, 0, &mut Extent::default())?;

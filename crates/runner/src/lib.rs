@@ -45,6 +45,7 @@ mod redis;
 mod refusals;
 mod settle;
 mod signals;
+pub mod split;
 mod state;
 mod stop_limit;
 pub mod store_findings;

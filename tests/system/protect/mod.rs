@@ -22,6 +22,7 @@ mod report;
 mod running;
 mod secrets;
 mod section;
+mod split;
 mod stores;
 mod tls;
 

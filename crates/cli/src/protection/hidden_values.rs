@@ -46,7 +46,10 @@ fn restore_all(dump: &File, output: &File) -> Option<File> {
         variable: Regex::new(VARIABLE).ok()?,
         has_deployed_settings: Notes::agree(dump, output, Notes::has_settings_of),
     };
-    let mut dumped: Value = serde_json::from_slice(&dump.bytes).ok()?;
+    let mut dumped = Node::parse_for_envoy(str::from_utf8(&dump.bytes).ok()?)?;
+    dumped.join_split_dump();
+
+    let mut dumped = dumped.to_json();
     for part in dumped.get_mut("configs")?.as_array_mut()? {
         for (kind, list, wrapper) in RESOURCES {
             let written = field(written_resources, kind).map_or(&[][..], items);

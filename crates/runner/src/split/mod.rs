@@ -1,0 +1,101 @@
+//! Turns the output of `protect` into a private copy that a running Envoy can reload.
+//!
+//! The listeners and the clusters of the start stay static. Our filters come from files by ECDS,
+//! the route tables by RDS, and the clusters that a reload adds by CDS. Nothing here touches a
+//! file. [`idempotency_manifest::split`] undoes the split for those who read Envoy's dump.
+
+mod change;
+mod cut;
+mod earlier_routes;
+mod json;
+mod obstacles;
+mod part;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use self::cut::Cut;
+pub use self::part::{Kind, Part};
+
+/// The name of the file for [`Split::bootstrap`]. Envoy chooses its parser by the extension.
+pub const BOOTSTRAP: &str = "envoy.json";
+
+/// What an Envoy runs.
+#[derive(Clone)]
+pub struct Split {
+    pub bootstrap: String,
+    /// Ordered by their kinds.
+    pub parts: Vec<Part>,
+    /// The latest output. Unlike `parts`, it has nothing of the earlier ones.
+    latest: Cut,
+    /// All that Envoy has, by their names. One that an output no longer has stays.
+    clusters: BTreeMap<String, Value>,
+    folder: PathBuf,
+    arguments: Vec<OsString>,
+}
+
+/// What it takes to run another output.
+#[allow(clippy::large_enum_variant, reason = "there is one for each reload")]
+pub enum Change {
+    None,
+    Swap(Swap),
+    /// A clause that says why.
+    Restart(String),
+}
+
+pub struct Swap {
+    /// The files to replace, in this order. One may occur twice.
+    pub parts: Vec<Part>,
+    /// What Envoy runs afterwards.
+    pub next: Split,
+}
+
+impl Split {
+    /// Splits an output into files for the absolute `folder`. `arguments` are the user's for Envoy.
+    /// The error is a clause that says why this output must stay in one piece.
+    pub fn new(output: &[u8], folder: &Path, arguments: &[OsString]) -> Result<Self, String> {
+        let cut = Cut::new(output, folder, arguments)?;
+
+        Ok(Self {
+            bootstrap: format!("{:#}", cut.bootstrap()),
+            parts: cut.parts.clone(),
+            clusters: cut.clusters_by_name(),
+            latest: cut,
+            folder: folder.to_owned(),
+            arguments: arguments.to_vec(),
+        })
+    }
+
+    pub fn change_to(&self, output: &[u8]) -> Change {
+        let swap =
+            Cut::new(output, &self.folder, &self.arguments).and_then(|new| change::plan(self, new));
+
+        match swap {
+            Ok(swap) if swap.parts.is_empty() => Change::None,
+            Ok(swap) => Change::Swap(swap),
+            Err(why) => Change::Restart(why),
+        }
+    }
+
+    /// Drops the routes that the execution listeners have kept for the payments of earlier outputs.
+    pub fn without_earlier_routes(&self) -> Swap {
+        let mut next = self.clone();
+        let mut parts = Vec::new();
+
+        for (part, latest) in next.parts.iter_mut().zip(&self.latest.parts) {
+            if part.kind == Kind::ExecutionRoutes && part != latest {
+                part.clone_from(latest);
+                parts.push(latest.clone());
+            }
+        }
+
+        Swap { parts, next }
+    }
+
+    pub fn part(&self, file: &str) -> Option<&Part> {
+        self.parts.iter().find(|part| part.file == file)
+    }
+}
