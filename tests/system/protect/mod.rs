@@ -18,6 +18,7 @@ mod own_envoy;
 mod pause;
 mod postgres;
 mod recipes;
+mod reload;
 mod report;
 mod running;
 mod secrets;
