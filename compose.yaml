@@ -33,10 +33,10 @@ services:
       start_period: 2m
     # `run` lets the running payments finish. By default, Compose would kill it after 10 seconds, which blocks them.
     stop_grace_period: 4m
-    # With `restart`, Compose stops `run` before it replaces one of these containers.
+    # `docker compose down` stops `run` before these containers.
     depends_on:
-      payments: { condition: service_healthy, restart: true }
-      postgres: { condition: service_healthy, restart: true }
+      payments: { condition: service_healthy }
+      postgres: { condition: service_healthy }
 
   payments:
     image: python:3.13-slim

@@ -99,7 +99,7 @@ lint-rustdoc:
 .PHONY: lint-shell
 lint-shell:
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
-	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard deploy/restart/*.sh deploy/run/healthcheck scripts/*.sh tests/*.sh tests/systemd/guest/*.sh tests/system/install/stand-ins/*))
+	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard deploy/restart/*.sh deploy/run/healthcheck examples/compose/*.sh scripts/*.sh tests/*.sh tests/systemd/guest/*.sh tests/system/install/stand-ins/*))
 	shellcheck --shell bash examples/clients/*.sh
 
 .PHONY: lint-python

@@ -3,22 +3,21 @@
 services:
   envoy:
     image: envoy-idempotency
-    # The owner of the folder `envoy`, as `id -u` and `id -g` print it.
+    command: idempotency run --admin-listen 0.0.0.0:9090
+    # The owner of the folder `envoy`, as `id -u` and `id -g` print it. With rootless Docker, that is "0:0".
     user: "1000:1000"
     volumes:
     - ./envoy:/etc/idempotency
     ports:
     - "127.0.0.1:10000:10000"
-    # Whoever reaches the admin interface can stop Envoy, so publish it only on loopback.
-    - "127.0.0.1:9901:9901"
     stop_grace_period: 4m
     healthcheck:
-      test: [ CMD, healthcheck, "http://127.0.0.1:9901/ready" ]
+      test: [ CMD, healthcheck, "http://127.0.0.1:9090/readyz" ]
       interval: 2s
       start_period: 1m
     depends_on:
-      shop: { condition: service_healthy, restart: true }
-      postgres: { condition: service_healthy, restart: true }
+      shop: { condition: service_healthy }
+      postgres: { condition: service_healthy }
     restart: unless-stopped
 
   shop:
@@ -27,7 +26,7 @@ services:
     - ledger:/var/lib/shop
     stop_grace_period: 4m
     healthcheck:
-      test: [ CMD, python3, -c, "import socket; socket.create_connection(('127.0.0.1', 3000))" ]
+      test: [ CMD, python3, -c, "from urllib.request import urlopen; urlopen('http://127.0.0.1:3000/')" ]
       interval: 2s
       start_period: 1m
     restart: unless-stopped

@@ -32,6 +32,16 @@ class Project:
         """Runs a block of the manual, and fails if one of its commands fails."""
         return run(["bash", "-euo", "pipefail", "-c", script], self.folder, self.environment)
 
+    @contextlib.contextmanager
+    def background(self, command: str) -> Iterator[None]:
+        """Runs one command during the block, and then sends it SIGTERM."""
+        shell = ["bash", "-c", f"exec {command}"]
+        with subprocess.Popen(shell, cwd=self.folder, env={**os.environ, **self.environment}, stdin=subprocess.DEVNULL) as process:
+            try:
+                yield
+            finally:
+                process.terminate()
+
     def container(self, service: str) -> str:
         return self.compose("ps", "--all", "--quiet", service).strip()
 
@@ -64,6 +74,10 @@ class Engine:
             raise
         finally:
             project.compose("down", "--volumes", "--remove-orphans", "--rmi", "local", "--timeout", "1")
+            # Compose doesn't know the further names that examples/compose/deploy.sh gives to images.
+            name = project.environment["COMPOSE_PROJECT_NAME"]
+            for image in self.docker("images", "--format", "{{.Repository}}", f"{name}-*").split():
+                self.docker("rmi", image)
 
 
 def run(command: list[str], folder: Path, environment: Mapping[str, str], seconds: float = COMMAND_SECONDS) -> str:

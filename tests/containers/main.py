@@ -17,7 +17,14 @@ CASES: list[Callable[[Engine], str]] = [
     first_try.verify_passes_inside_the_container,
     first_try.another_user_can_run_init_in_a_mounted_folder,
     own_envoy.the_page_shows_the_settings_of_the_example,
-    own_envoy.the_page_leads_to_a_proxy_that_pays_each_order_once,
+    own_envoy.changes_lose_no_order_of_impatient_clients,
+    own_envoy.deployments_lose_no_order_of_impatient_clients,
+    own_envoy.a_broken_image_is_rolled_back_during_the_pause,
+    own_envoy.restarts_of_envoy_lose_no_order_of_patient_clients,
+    own_envoy.a_leftover_command_makes_the_container_unhealthy,
+    own_envoy.the_console_shows_a_running_payment,
+    own_envoy.an_entry_point_fills_in_a_template,
+    own_envoy.envoy_can_keep_its_arguments_and_its_admin_port,
 ]
 
 

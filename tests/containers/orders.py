@@ -1,22 +1,23 @@
-"""A steady stream of orders from clients that retry as an SDK does."""
+"""Steady traffic from clients that retry as an SDK does."""
 
 import http.client
 import threading
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from typing import NamedTuple
 
 from checks import until
 
-ORDERS_PER_SECOND = 10
-# About ten payments are running at any moment, so each stop meets some.
+CALLS_PER_SECOND = 5
+# About five payments are running at any moment, so each stop meets some.
 PAYMENTS = "/payments?delay=1"
-RETRY_SECONDS = 1
-GIVE_UP_SECONDS = 120
-MAX_CLIENTS = ORDERS_PER_SECOND * GIVE_UP_SECONDS
+# The seconds before each retry.
+TWO_QUICK_RETRIES = (0.5, 1.0)
+PATIENT_RETRIES = (1.0,) * 120
+MAX_CLIENTS = CALLS_PER_SECOND * len(PATIENT_RETRIES)
 NO_RESPONSE = 0
 RETRIED_STATUSES = {NO_RESPONSE, 409, 502, 503, 504}
 
@@ -26,60 +27,76 @@ class Response(NamedTuple):
     body: str
 
 
-class Order(NamedTuple):
+class Call(NamedTuple):
+    """The last response to a request and its retries."""
+
     response: Response
     attempts: int
+    started_at: float
+    ended_at: float
 
 
-Orders = dict[str, Future[Order]]
+Calls = dict[str, Future[Call]]
 
 
 def new_key() -> str:
     return str(uuid.uuid4())
 
 
-def pay(port: int, key: str, path: str = PAYMENTS) -> Response:
+def send(port: int, method: str, path: str, headers: dict[str, str]) -> Response:
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
         try:
-            connection.request("POST", path, headers={"x-account-id": "alice", "Idempotency-Key": key})
+            connection.request(method, path, headers=headers)
             response = connection.getresponse()
             return Response(response.status, response.read().decode())
         except (OSError, http.client.HTTPException) as error:
             return Response(NO_RESPONSE, str(error))
 
 
-def pay_with_retries(port: int, key: str, path: str = PAYMENTS) -> Order:
-    deadline = time.monotonic() + GIVE_UP_SECONDS
-    order = Order(pay(port, key, path), 1)
-    while order.response.status in RETRIED_STATUSES and time.monotonic() < deadline:
-        time.sleep(RETRY_SECONDS)
-        order = Order(pay(port, key, path), order.attempts + 1)
-    return order
+def pay(port: int, key: str, path: str = PAYMENTS) -> Response:
+    return send(port, "POST", path, {"x-account-id": "alice", "Idempotency-Key": key})
+
+
+def with_retries(request: Callable[[], Response], pauses: Sequence[float]) -> Call:
+    started_at = time.monotonic()
+    response = request()
+    attempts = 1
+
+    for pause in pauses:
+        if response.status not in RETRIED_STATUSES:
+            break
+        time.sleep(pause)
+        response = request()
+        attempts += 1
+    return Call(response, attempts, started_at, time.monotonic())
 
 
 @contextmanager
-def steady_orders(port: int) -> Iterator[Orders]:
-    """Places orders from before the block until after it, and then waits for their responses."""
-    orders: Orders = {}
+def steady_calls(request: Callable[[str], Response], pauses: Sequence[float]) -> Iterator[Calls]:
+    """Calls `request` with new keys from before the block until after it, and then waits for the responses."""
+    calls: Calls = {}
     ended = threading.Event()
 
     with ThreadPoolExecutor(MAX_CLIENTS) as clients:
 
-        def place_orders() -> None:
-            while not ended.wait(1 / ORDERS_PER_SECOND):
-                key = new_key()
-                orders[key] = clients.submit(pay_with_retries, port, key)
+        def call(key: str) -> Call:
+            return with_retries(lambda: request(key), pauses)
 
-        placing = clients.submit(place_orders)
+        def keep_calling() -> None:
+            while not ended.wait(1 / CALLS_PER_SECOND):
+                key = new_key()
+                calls[key] = clients.submit(call, key)
+
+        calling = clients.submit(keep_calling)
         try:
-            await_new_order(orders)
-            yield orders
-            await_new_order(orders)
+            await_new_call(calls)
+            yield calls
+            await_new_call(calls)
         finally:
             ended.set()
-            placing.result()
+            calling.result()
 
 
-def await_new_order(orders: Orders) -> None:
-    earlier = len(orders)
-    until("a new order has ended", lambda: any(order.done() for order in list(orders.values())[earlier:]))
+def await_new_call(calls: Calls) -> None:
+    earlier = len(calls)
+    until("a new call has ended", lambda: any(call.done() for call in list(calls.values())[earlier:]))

@@ -1,80 +1,39 @@
-"""Follows docs/deploy/compose.md in a copy of its example, and counts the payments in the service's own ledger."""
+"""Follows docs/deploy/compose.md in a copy of its example."""
 
 import contextlib
-import os
 import re
-import shutil
-import tempfile
-from collections import Counter
-from collections.abc import Callable, Iterator
-from pathlib import Path
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
 
-from checks import Failure, expect, until
-from engine import ROOT, Engine, Project, free_ports
-from orders import Order, new_key, pay, pay_with_retries, steady_orders
+from checks import expect, until
+from engine import Engine, free_ports
+from load import (
+    expect_all_replayed,
+    expect_served,
+    runs_of_a_retried_request,
+    under_load,
+)
+from orders import PATIENT_RETRIES, TWO_QUICK_RETRIES, new_key, pay, send
+from site_copy import EXAMPLE, SERVICES, Site, append, block, example, replace
 
-PAGE = "docs/deploy/compose.md"
-EXAMPLE = ROOT / "examples/compose"
-RESTART_SERVICE = ROOT / "deploy/restart/restart-service.sh"
-# What Git ignores there, because a reader who has practiced leaves it behind.
-GENERATED = shutil.ignore_patterns("password", "idempotency.*", "protected.yaml", "store-token")
 REFUND_RULE = """\
 - name: refunds
   match: { methods: [POST], path: { prefix: /refunds } }
 """
-
-
-class Shop(NamedTuple):
-    project: Project
-    port: int
-    admin_port: int
-
-    @property
-    def settings(self) -> Path:
-        return self.project.folder / "envoy/idempotency.yaml"
-
-    def follow(self, step: str) -> str:
-        return self.project.shell(block(step))
-
-    def apply(self) -> None:
-        self.follow("apply")
-        until("Envoy answers", lambda: pay(self.port, new_key(), "/payments").status == 201)
-
-    def ledger(self) -> Counter[str]:
-        return Counter(self.project.compose("exec", "shop", "cat", "/var/lib/shop/ledger").split())
-
-
-def the_page_leads_to_a_proxy_that_pays_each_order_once(engine: Engine) -> str:
-    events: list[Callable[[Shop], None]] = [
-        deploy_a_new_image,
-        change_a_rule,
-        restart_envoy,
-        go_down_and_up,
-        switch_the_pause_on,
-        deploy_during_a_pause,
-    ]
-    orders: dict[str, Order] = {}
-
-    with example(engine) as shop:
-        go_to_production(shop)
-        for event in events:
-            with steady_orders(shop.port) as placed:
-                event(shop)
-            ended = {key: order.result() for key, order in placed.items()}
-
-            expect_all_paid_once(shop, ended, event.__name__)
-            retried = sum(order.attempts > 1 for order in ended.values())
-            print(f"  {event.__name__}: {len(ended)} orders, of which {retried} were retried", flush=True)
-            orders.update(ended)
-
-        expect_all_replayed(shop, orders)
-        expect_all_paid_once(shop, orders, "a late retry")
-    return f"{len(orders)} orders through {len(events)} events: none lost, blocked or paid twice"
+# By what is wrong with the image: a text of the service's code, and its replacement.
+BUGS = {
+    "crashes at its start": ("import json\n", "import missing\n"),
+    "answers 500": ("send_response(status)", "send_response(500)"),
+}
+# With characters that a replacement by sed or bash could take for its own.
+API_KEY = r"a&b|c\1"
+API_KEY_ROUTE = """\
+              - match: { path: /key }
+                direct_response: { status: 200, body: { inline_string: '${API_KEY}' } }
+"""
 
 
 def the_page_shows_the_settings_of_the_example(_: Engine) -> str:
-    shown = [line.partition("#")[0].rstrip() for line in block("envoy").splitlines()]
+    shown = block("envoy").splitlines()
     tested = (EXAMPLE / "compose.yaml").read_text().partition("\n  shop:")[0].splitlines()
 
     untested = [line for line in shown if line not in tested]
@@ -82,111 +41,212 @@ def the_page_shows_the_settings_of_the_example(_: Engine) -> str:
     return f"{len(shown)} lines"
 
 
+def changes_lose_no_order_of_impatient_clients(engine: Engine) -> str:
+    with example(engine) as site:
+        prepare_beside_the_live_service(site)
+        site.follow("start")
+        expect(runs_of_a_retried_request(site, "/payments") == 2, "shadow mode didn't forward a retry")
+        site.follow("shadow")
+
+        # The orders from before the step have no records, so they aren't retried later.
+        with same_envoy(site), under_load(site, TWO_QUICK_RETRIES) as load:
+            site.follow("enforce")
+            site.follow("apply")
+            expect(runs_of_a_retried_request(site, "/payments") == 1, "`protect` hasn't applied the mode")
+        for service in SERVICES:
+            expect_served(load, service)
+        print(f"  from shadow mode to enforcing: {load}", flush=True)
+
+        report = site.follow("verify")
+        expect(" 0 fail" in report, f"`verify` printed {report}")
+
+        expect(runs_of_a_retried_request(site, "/refunds") == 2, "refunds were protected without a rule")
+        with same_envoy(site), event(site, "a new rule", TWO_QUICK_RETRIES, list(SERVICES)):
+            append(site.file("envoy/idempotency.yaml"), REFUND_RULE)
+            site.follow("apply")
+            expect(runs_of_a_retried_request(site, "/refunds") == 1, "the new rule has no effect")
+
+        with same_envoy(site), event(site, "a deployment after the changes", TWO_QUICK_RETRIES, ["billing"]), new_version(site, "shop"):
+            site.follow("deploy")
+    return "none lost, blocked or paid twice"
+
+
+def deployments_lose_no_order_of_impatient_clients(engine: Engine) -> str:
+    with example(engine) as site:
+        start_enforcing(site)
+
+        with same_envoy(site):
+            with event(site, "a new image of shop", TWO_QUICK_RETRIES, ["billing"]), new_version(site, "shop"):
+                site.follow("deploy")
+            with event(site, "a new image of billing, by deploy.sh", TWO_QUICK_RETRIES, ["shop"]), new_version(site, "billing"):
+                site.follow("deploy-script", "billing")
+    return "none lost, blocked or paid twice"
+
+
+def a_broken_image_is_rolled_back_during_the_pause(engine: Engine) -> str:
+    with example(engine) as site:
+        start_enforcing(site)
+        code = site.file("shop/shop.py")
+        working_code = code.read_text()
+
+        for bug, (old, new) in BUGS.items():
+            code.write_text(working_code)
+            replace(code, old, new)
+
+            with same_envoy(site), event(site, f"an image that {bug}", PATIENT_RETRIES, ["billing"]):
+                said = site.project.shell(f"if {block('deploy-script').strip()} 2>&1; then exit 1; fi")
+                expect("the previous image is put back" in said, f"deploy.sh printed {said}")
+            expect(site.running_code("shop") == working_code, "the service doesn't have its previous code")
+    return "none lost, blocked or paid twice"
+
+
+def restarts_of_envoy_lose_no_order_of_patient_clients(engine: Engine) -> str:
+    with example(engine) as site:
+        start_enforcing(site)
+
+        with event(site, "restart envoy", PATIENT_RETRIES):
+            site.follow("restart")
+
+        with event(site, "two new images without a pause", PATIENT_RETRIES), new_version(site, "shop"), new_version(site, "billing"):
+            site.follow("deploy-stopped")
+
+        with event(site, "an upgrade", PATIENT_RETRIES):
+            upgrade(site)
+
+        with event(site, "down and up", PATIENT_RETRIES):
+            site.project.compose("down")
+            site.project.compose("up", "-d")
+    return "none lost, blocked or paid twice"
+
+
+def a_leftover_command_makes_the_container_unhealthy(engine: Engine) -> str:
+    with example(engine) as site:
+        compose = site.file("compose.yaml")
+        compose.write_text(re.sub(r"command: idempotency run.*", "command: envoy -c envoy.yaml", compose.read_text()))
+        replace(compose, "start_period: 1m\n    depends_on", "start_period: 10s\n    depends_on")
+        site.follow("prepare")
+
+        site.project.shell(f"if {block('start').strip()}; then exit 1; fi")
+
+        expect(engine.inspect(site.project.container("envoy"), ".State.Health.Status") == "unhealthy", "the container isn't unhealthy")
+        expect(runs_of_a_retried_request(site, "/payments") == 2, "that Envoy has the filter")
+    return "`up --wait` fails"
+
+
+def the_console_shows_a_running_payment(engine: Engine) -> str:
+    [port] = free_ports(1)
+    with example(engine) as site:
+        start_enforcing(site)
+        log = site.file("console.log")
+        key = new_key()
+
+        with site.project.background(f"{block('console').strip().replace('9100', str(port))} > {log} 2>&1"):
+            until("the console prints its address", lambda: log.exists() and "token=" in log.read_text())
+            [url] = re.findall(r"http://\S+token=\S+", log.read_text())
+
+            with site.project.background(f"curl -s -X POST -H 'x-account-id: a' -H 'Idempotency-Key: {key}' '127.0.0.1:{site.port}/payments?delay=20'"):
+                until("the console shows the payment's key", lambda: key in site.project.shell(f"curl -fsSL --cookie '' '{url}'"), 20)
+    return "the printed address signs in"
+
+
+def an_entry_point_fills_in_a_template(engine: Engine) -> str:
+    with example(engine, API_KEY=API_KEY) as site:
+        template = site.file("envoy/envoy.yaml").rename(site.file("envoy/envoy.template.yaml"))
+        replace(template, "              routes:\n", f"              routes:\n{API_KEY_ROUTE}")
+        site.file("envoy/fill-in.sh").write_text(block("fill-in"))
+        site.add_to_envoy_service(block("entrypoint"))
+        start_enforcing(site)
+        expect_key(site, "/key", API_KEY)
+
+        with same_envoy(site):
+            replace(template, "path: /key", "path: /moved")
+            site.follow("apply-template")
+            expect_key(site, "/moved", API_KEY)
+
+        with event(site, "a new value", PATIENT_RETRIES):
+            site.project.shell(f"export API_KEY=rotated; {block('upgrade')}")
+        expect_key(site, "/moved", "rotated")
+    return "at the start, by `protect`, and after a drain"
+
+
+def envoy_can_keep_its_arguments_and_its_admin_port(engine: Engine) -> str:
+    [port] = free_ports(1)
+    with example(engine) as site:
+        append(site.file("envoy/envoy.yaml"), "admin: { address: { socket_address: { address: 0.0.0.0, port_value: 9901 } } }\n")
+        replace(site.file("compose.yaml"), "    ports:\n", f'    ports:\n    - "127.0.0.1:{port}:9901"\n')
+        replace(site.file("compose.yaml"), "0.0.0.0:9090\n", "0.0.0.0:9090 -- --concurrency 3\n")
+        start_enforcing(site)
+
+        replace(site.file("envoy/idempotency.yaml"), "\nenvoy:\n", f"\nenvoy:\n  {block('admin-layer')}")
+        site.follow("apply")
+        site.follow("restart")
+        until("Envoy has three workers", lambda: '"concurrency": 3' in send(port, "GET", "/server_info", {}).body)
+        until("Envoy answers", lambda: pay(site.port, new_key(), "/payments").status == 201)
+
+        with same_envoy(site), event(site, "a new image", TWO_QUICK_RETRIES, ["billing"]), new_version(site, "shop"):
+            site.project.shell(block("deploy").replace("unix:./envoy/admin.sock", f"http://127.0.0.1:{port}"))
+    return "none lost, blocked or paid twice"
+
+
+def prepare_beside_the_live_service(site: Site) -> None:
+    """Compose would replace the service at the first chance, because it has a newer image."""
+    site.project.compose("up", "-d", "shop")
+    started = site.start_of("shop")
+    site.edit_code("shop")
+    site.project.compose("build", "shop")
+
+    site.follow("prepare")
+
+    expect(site.start_of("shop") == started, "`init` or `protect` has replaced the live service")
+
+
+def start_enforcing(site: Site) -> None:
+    site.project.shell(block("prepare").replace("--mode shadow", "--mode enforce"))
+    site.follow("start")
+    expect(runs_of_a_retried_request(site, "/payments") == 1, "the filter doesn't enforce")
+
+
+def upgrade(site: Site) -> None:
+    """Leaves another module in the folder than the image has, and gives Compose a reason to replace the container."""
+    module = site.file("envoy/idempotency.wasm")
+    of_the_image = module.read_bytes()
+    # An empty custom section named `x`.
+    module.write_bytes(of_the_image + b"\x00\x02\x01x")
+    site.add_to_envoy_service("labels: [ upgraded ]\n")
+
+    site.follow("upgrade")
+
+    expect(module.read_bytes() == of_the_image, "`run` has kept the earlier module")
+
+
+def expect_key(site: Site, path: str, key: str) -> None:
+    response = send(site.port, "GET", path, {})
+    expect(response == (200, key), f"{path} got {response}")
+
+
 @contextlib.contextmanager
-def example(engine: Engine) -> Iterator[Shop]:
-    port, admin_port = free_ports(2)
-    with tempfile.TemporaryDirectory() as temporary:
-        folder = shutil.copytree(EXAMPLE, Path(temporary, "shop"), ignore=GENERATED)
-        replace(folder / "compose.yaml", "1000:1000", f"{os.getuid()}:{os.getgid()}")
-        replace(folder / "compose.yaml", "127.0.0.1:10000:", f"127.0.0.1:{port}:")
-        replace(folder / "compose.yaml", "127.0.0.1:9901:", f"127.0.0.1:{admin_port}:")
+def event(site: Site, name: str, retries: Sequence[float], undisturbed: Sequence[str] = ()) -> Iterator[None]:
+    """Expects that each order during the block is paid once, and that a GET to an undisturbed service needs at most one retry."""
+    print(f"  {name}:", end=" ", flush=True)
+    with under_load(site, retries) as load:
+        yield
 
-        with engine.project(folder) as project:
-            yield Shop(project, port, admin_port)
-
-
-def go_to_production(shop: Shop) -> None:
-    shop.follow("start")
-    expect(runs_of_a_retried_request(shop, "/payments") == 2, "shadow mode didn't forward a retry")
-    shop.follow("shadow")
-
-    shop.follow("enforce")
-    shop.apply()
-    report = shop.follow("verify")
-    expect(" 0 fail" in report, f"`verify` printed {report}")
-
-
-def deploy_a_new_image(shop: Shop) -> None:
-    with new_version(shop):
-        shop.follow("deploy")
-
-
-def change_a_rule(shop: Shop) -> None:
-    expect(runs_of_a_retried_request(shop, "/refunds") == 2, "refunds were protected without a rule")
-
-    with shop.settings.open("a") as settings:
-        settings.write(REFUND_RULE)
-    shop.apply()
-
-    expect(runs_of_a_retried_request(shop, "/refunds") == 1, "the new rule has no effect")
-
-
-def restart_envoy(shop: Shop) -> None:
-    shop.project.compose("restart", "envoy")
-
-
-def go_down_and_up(shop: Shop) -> None:
-    shop.project.compose("down")
-    shop.project.compose("up", "-d")
-
-
-def switch_the_pause_on(shop: Shop) -> None:
-    replace(shop.settings, "\nenvoy:\n", f"\nenvoy:\n  {block('admin-layer')}")
-    shop.apply()
-
-
-def deploy_during_a_pause(shop: Shop) -> None:
-    script = block("pause").replace("restart-service", f"'{RESTART_SERVICE}'").replace(":9901", f":{shop.admin_port}")
-    start_time = "docker inspect --format '{{.State.StartedAt}}' " + shop.project.container("envoy")
-    started = shop.project.shell(start_time)
-
-    with new_version(shop):
-        shop.project.shell(script)
-
-    expect(shop.project.shell(start_time) == started, "Envoy has restarted")
+    for service in undisturbed:
+        expect_served(load, service)
+    expect_all_replayed(site, load)
+    print(load, flush=True)
 
 
 @contextlib.contextmanager
-def new_version(shop: Shop) -> Iterator[None]:
-    """Changes the service's code, and expects that the block deploys it."""
-    version = new_key()
-    with (shop.project.folder / "shop/shop.py").open("a") as code:
-        code.write(f"# {version}\n")
-
+def same_envoy(site: Site) -> Iterator[None]:
+    started = site.start_of("envoy")
     yield
-    expect(version in shop.project.compose("exec", "shop", "cat", "/srv/shop.py"), "the service still has its old code")
+    expect(site.start_of("envoy") == started, "Envoy has restarted")
 
 
-def runs_of_a_retried_request(shop: Shop, path: str) -> int:
-    key = new_key()
-    for _ in range(2):
-        response = pay_with_retries(shop.port, key, path).response
-        expect(response.status == 201, f"{path} got {response}")
-    return shop.ledger()[key]
-
-
-def expect_all_paid_once(shop: Shop, orders: dict[str, Order], event: str) -> None:
-    ledger = shop.ledger()
-    outcomes = Counter((order.response.status, ledger[key]) for key, order in orders.items())
-    expect(set(outcomes) == {(201, 1)}, f"after {event}, the orders by status and runs are {dict(outcomes)}")
-
-
-def expect_all_replayed(shop: Shop, orders: dict[str, Order]) -> None:
-    """Each run has its own body, so an equal response is a replay."""
-    for key, order in orders.items():
-        retry = pay(shop.port, key)
-        expect(retry == order.response, f"an order got {order.response}, and its retry {retry}")
-
-
-def block(step: str) -> str:
-    """The block of code that follows `<!-- compose: STEP -->`."""
-    found = re.search(rf"<!-- compose: {step} -->\n```\w+\n((?:.*\n)*?)```", (ROOT / PAGE).read_text())
-    if not found:
-        raise Failure(f"{PAGE} has no block {step!r}")
-    return found[1]
-
-
-def replace(file: Path, old: str, new: str) -> None:
-    text = file.read_text()
-    expect(old in text, f"{file.name} lacks {old!r}")
-    file.write_text(text.replace(old, new))
+@contextlib.contextmanager
+def new_version(site: Site, service: str) -> Iterator[None]:
+    """Changes the service's code, and expects that the block deploys it."""
+    version = site.edit_code(service)
+    yield
+    expect(version in site.running_code(service), f"{service} still has its old code")

@@ -3,9 +3,6 @@
 # This sample has no authentication, so any client can send the header that identifies a caller. Don't copy the next line
 # unless a proxy in front of your Envoy overwrites that header.
 # validate --allow scope-forgeable
-admin:
-  address:
-    socket_address: { address: 0.0.0.0, port_value: 9901 }
 static_resources:
   listeners:
   - name: ingress

@@ -16,6 +16,9 @@ LEDGER = Path("/var/lib/shop/ledger")
 
 
 class Shop(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.answer(200, {"status": "up"})
+
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers.get("content-length", 0)))
         with LEDGER.open("a") as ledger:
@@ -24,8 +27,11 @@ class Shop(BaseHTTPRequestHandler):
         query = dict(parse_qsl(urlsplit(self.path).query))
         time.sleep(float(query.get("delay", 0)))
 
-        body = json.dumps({"id": uuid.uuid4().hex}).encode() + b"\n"
-        self.send_response(201)
+        self.answer(201, {"id": uuid.uuid4().hex})
+
+    def answer(self, status: int, fields: dict[str, str]) -> None:
+        body = json.dumps(fields).encode() + b"\n"
+        self.send_response(status)
         self.send_header("content-type", "application/json")
         self.send_header("content-length", str(len(body)))
         self.end_headers()
