@@ -56,8 +56,8 @@ impl<'a> Wait<'a> {
         let closes_at_once = self.drain.envoy.closes_connections_at_once();
         let waited = match self.drain.stop {
             Stop::ByAdmin if closes_at_once => self.wait_for_stop(2 * self.drain.timeout)?,
-            Stop::BySignal { .. } => self.wait_for_stop(self.drain.timeout)?,
-            Stop::No | Stop::ByAdmin => self.wait_for_connections()?,
+            Stop::BySignal { .. } if closes_at_once => self.wait_for_stop(self.drain.timeout)?,
+            Stop::No | Stop::ByAdmin | Stop::BySignal { .. } => self.wait_for_connections()?,
         };
 
         match waited {
@@ -167,7 +167,7 @@ impl<'a> Wait<'a> {
             }
         );
 
-        (has_grace && !work.may_have_payments())
+        (has_grace && self.drain.envoy.closes_connections_at_once() && !work.may_have_payments())
             .then(|| GRACE.saturating_sub(self.grace_start.elapsed()))
     }
 

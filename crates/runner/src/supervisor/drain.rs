@@ -84,12 +84,12 @@ impl DrainOptions {
         send: &dyn Fn(Message),
     ) -> Result<Report, Error> {
         let mut drain = self.prepare()?;
-        if let Err(warning) = drain.tell_load_balancer() {
-            send(Message::Warning(warning));
-        }
-        // Workers take these in order, so once the port is closed, each of them refuses requests.
         if let Some(key) = refusal_key {
+            // Workers take the calls in order, so once the port is closed, each of them refuses
+            // requests. A failing health check would also close the execution listener's connections.
             drain.refuse_requests(key);
+        } else if let Err(warning) = drain.tell_load_balancer() {
+            send(Message::Warning(warning));
         }
         drain.close_listeners()?;
 

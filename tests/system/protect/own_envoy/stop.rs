@@ -115,6 +115,28 @@ async fn a_payment_that_outlasts_the_drain_timeout_makes_the_stop_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn envoys_own_drain_time_and_files_do_not_change_the_stop() {
+    let redis = Redis::start().await;
+    let shop = Shop::on_redis(&redis.blocking().url()).await;
+    let barrier = shop.service.hold("/payments/held");
+    let arguments =
+        "-- --mode serve --drain-time-s 0 --log-path envoy.log --admin-address-path admin.txt";
+    let mut run = shop.start(&Vec::from_iter(arguments.split(' '))).await;
+    shop.pay("first").await;
+    let pending = begin_held_payment(&shop).await;
+
+    run.terminate();
+    wait_for_output(&run, "1 running execution").await;
+    barrier.open();
+
+    assert!(pending.finish().await.unwrap().ran());
+    assert_eq!(run.exit_code().await, Some(0), "{}", run.output());
+    assert_eq!(shop.service.executions_of("held"), 1);
+    assert_eq!(shop.folder.text("admin.txt"), shop.admin.addr().to_string());
+    assert!(shop.folder.text("envoy.log").contains("exiting"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_chosen_drain_timeout_also_applies_to_requests_that_no_rule_covers() {
     let shop = Shop::on_redis("redis://127.0.0.1:1").await;
     let slow = Reply::ok("export").after(Duration::from_secs(7));
