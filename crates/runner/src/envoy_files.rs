@@ -1,20 +1,18 @@
 //! Writes Envoy's listeners, routes and filter into a private folder. No password is written to it.
 
-use std::fs::{File, Permissions};
-use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use envoy_config::run::{self, Jwt, Keys, Paths, Run};
 use idempotency_options::{metadata_key, read_key_set};
 use idempotency_records::session::PASSWORD;
-use tempfile::TempDir;
 
 use crate::error::Error;
 use crate::plugin::Plugin;
 use crate::redis::Redis;
+use crate::reload::{PrivateFolder, Update, Versions};
+use crate::split::Kind;
 use crate::{Setup, envoy_binary, network};
 
 pub const BOOTSTRAP: &str = "envoy.yaml";
@@ -22,6 +20,8 @@ pub const ADMIN_SOCKET: &str = "admin.sock";
 pub const STORE_SOCKET: &str = "store.sock";
 /// The file into which Envoy writes the address of its admin interface.
 pub const ADMIN_ADDRESS: &str = "admin-address";
+/// What stands before the names of the filter's counters.
+pub const FILTER_STATS: &str = "extension_config_discovery.http_filter.idempotency.";
 const MODULE: &str = "idempotency.wasm";
 const FILTER: &str = "filter.yaml";
 const ROUTES: &str = "routes.yaml";
@@ -30,34 +30,29 @@ const CERTIFICATE: &str = "certificate.yaml";
 const RENEWALS: &str = "renewals";
 const KEY_SET: &str = "keys.json";
 const ROOTS: &str = "roots.pem";
-/// The path of a Unix socket has about 100 bytes, of which the folder's name and the socket's
-/// take 30.
-const MAX_PARENT_PATH_BYTES: usize = 64;
 
-/// Envoy's private folder. It is removed on drop.
+/// Envoy's files. They are removed on drop.
 pub struct EnvoyFiles {
-    directory: TempDir,
-    /// `systemd-tmpfiles` deletes old files in /tmp, but not those in a locked folder.
-    _lock: Option<File>,
+    pub folder: PrivateFolder,
     run: Run,
+}
+
+/// A file that a reload replaces.
+struct Reloaded {
+    content: Kind,
+    name: &'static str,
+    /// What stands before the names of its counters.
+    stats: &'static str,
+    text: String,
 }
 
 impl EnvoyFiles {
     /// Writes everything that Envoy needs to start.
     pub fn create(setup: &Setup<'_>, plugin: &Plugin, envoy: &Path) -> Result<Self, Error> {
-        let parent = temp_parent();
-        let directory = tempfile::Builder::new()
-            .prefix("idempotency-")
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(&parent)
-            .map_err(|error| unwritable(&parent, &error))?;
-        let lock = File::open(directory.path())
-            .ok()
-            .filter(|opened| opened.try_lock().is_ok());
+        let folder = PrivateFolder::create()?;
         let mut files = Self {
-            run: fixed_configuration(setup, plugin, envoy, directory.path()),
-            directory,
-            _lock: lock,
+            run: fixed_configuration(setup, plugin, envoy, folder.root()),
+            folder,
         };
 
         files.strip_key_set_bom()?;
@@ -66,23 +61,23 @@ impl EnvoyFiles {
             || files.run.upstream.is_tls
             || setup.redis.as_ref().is_some_and(needs_system_roots)
         {
-            files.write(ROOTS, system_roots()?)?;
+            files.folder.write(ROOTS, system_roots()?)?;
         }
         if let Some(certificate) = files.run.certificate() {
-            std::fs::create_dir(files.path(RENEWALS))
-                .map_err(|error| unwritable(&parent, &error))?;
-            files.write(CERTIFICATE, certificate)?;
+            files.folder.create_folder(RENEWALS)?;
+            files.folder.write(CERTIFICATE, certificate)?;
         }
 
-        files.write(MODULE, setup.options.module)?;
-        files.write(BOOTSTRAP, files.run.bootstrap())?;
-        files.write_filter(plugin, 0)?;
-        files.write_routes(plugin)?;
+        files.folder.write(MODULE, setup.options.module)?;
+        files.folder.write(BOOTSTRAP, files.run.bootstrap())?;
+        for file in files.render(plugin, 0) {
+            files.folder.write(file.name, file.text)?;
+        }
         Ok(files)
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
+        self.folder.path(name)
     }
 
     pub const fn max_connections(&self) -> u64 {
@@ -110,7 +105,7 @@ impl EnvoyFiles {
         }
 
         *path = copy;
-        self.write(KEY_SET, text)
+        self.folder.write(KEY_SET, text)
     }
 
     /// The address of the admin interface, once it listens on a port.
@@ -122,59 +117,61 @@ impl EnvoyFiles {
             .ok()
     }
 
-    /// Gives Envoy a filter. Each `version` must be used once.
-    pub fn write_filter(&self, plugin: &Plugin, version: usize) -> Result<(), Error> {
-        // Envoy reuses the filter of a text that it still knows, and can then end that filter's
-        // executions early. The spaces make the text a new one when a change is undone.
-        let json = plugin.json.replacen('{', &format!("{{{:version$}", ""), 1);
-        self.write(FILTER, self.run.filter(&json))
+    /// Renders the texts that take Envoy from `old` to `new`, and back.
+    pub fn updates(&self, old: &Plugin, new: &Plugin, versions: &mut Versions) -> Vec<Update> {
+        let files = self.render(new, versions.take());
+        let previous_files = self.render(old, versions.take());
+
+        let update = |(file, previous): (Reloaded, Reloaded)| Update {
+            content: file.content,
+            file: file.name.to_owned(),
+            stats: file.stats.to_owned(),
+            text: file.text,
+            previous_text: previous.text,
+        };
+        files.into_iter().zip(previous_files).map(update).collect()
     }
 
-    /// Gives Envoy the routes of both listeners, with the time limits and the pause routes of this
-    /// configuration.
-    pub fn write_routes(&self, plugin: &Plugin) -> Result<(), Error> {
-        self.write(
-            ROUTES,
-            self.run.routes(
-                &plugin.hidden_headers,
-                plugin.timeout,
-                plugin.idle_timeout(),
-            ),
-        )?;
+    /// Renders the files that depend on the configuration, in the order in which a reload replaces
+    /// them. The routes have its time limits and its pause.
+    fn render(&self, plugin: &Plugin, version: usize) -> [Reloaded; 3] {
+        let json = plugin.json.replacen('{', &format!("{{{:version$}", ""), 1);
+        let hidden = &plugin.hidden_headers;
         let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
-        self.write(
-            EXECUTION_ROUTES,
-            self.run.execution_routes(
-                &plugin.config,
-                &plugin.hidden_headers,
-                longest,
-                plugin.hang_timeout(),
-            ),
-        )
+
+        [
+            Reloaded {
+                content: Kind::Filter,
+                name: FILTER,
+                stats: FILTER_STATS,
+                text: self.run.filter(&json),
+            },
+            Reloaded {
+                content: Kind::ExecutionRoutes,
+                name: EXECUTION_ROUTES,
+                stats: ".rds.execution.",
+                text: self.run.execution_routes(
+                    &plugin.config,
+                    hidden,
+                    longest,
+                    plugin.hang_timeout(),
+                ),
+            },
+            Reloaded {
+                content: Kind::Routes,
+                name: ROUTES,
+                stats: ".rds.ingress.",
+                text: self
+                    .run
+                    .routes(hidden, plugin.timeout, plugin.idle_timeout()),
+            },
+        ]
     }
 
     /// Makes Envoy read the certificate for clients and its key again.
     pub fn renew_certificate(&self) -> Result<(), Error> {
-        self.write(&format!("{RENEWALS}/latest"), "")
+        self.folder.write(&format!("{RENEWALS}/latest"), "")
     }
-
-    /// Writes a file of the folder by renaming a draft, because only a rename makes Envoy read it
-    /// again.
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) -> Result<(), Error> {
-        let draft = self.path("draft");
-        let written =
-            std::fs::write(&draft, content).and_then(|()| std::fs::rename(&draft, self.path(name)));
-        written.map_err(|error| unwritable(self.directory.path(), &error))
-    }
-}
-
-/// The folder for temporary files, unless its path is too long for a Unix socket.
-fn temp_parent() -> PathBuf {
-    let parent = std::env::temp_dir();
-    if parent.as_os_str().len() > MAX_PARENT_PATH_BYTES {
-        return "/tmp".into();
-    }
-    parent
 }
 
 /// Collects the part of Envoy's configuration that stays the same while Envoy runs. It also raises
@@ -247,11 +244,4 @@ fn to_pem(der: &[u8]) -> String {
         "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
         lines.join("\n")
     )
-}
-
-fn unwritable(folder: &Path, error: &io::Error) -> Error {
-    Error::usage(format!(
-        "can't write to {} ({error}): name another folder in TMPDIR",
-        folder.display()
-    ))
 }

@@ -10,7 +10,7 @@
 //! 3. `envoy_binary` finds an Envoy, or downloads one.
 //! 4. `envoy_files` writes Envoy's listeners, routes and filter into a private folder.
 //! 5. `supervisor` waits for Envoy's start, and drains it after a signal. In between, `flags` gives
-//!    Envoy each change of the file.
+//!    Envoy each change of the file, through `reload`.
 //! 6. `journal` notes each configuration in the store, so that a later start can compare its own
 //!    with it. `refusals` stops a start that would hide those records.
 //!
@@ -43,6 +43,7 @@ mod probes;
 mod records;
 mod redis;
 mod refusals;
+mod reload;
 mod settle;
 mod signals;
 pub mod split;
@@ -66,7 +67,9 @@ use crate::flags::{Flags, Prepared, Watches};
 use crate::journal::Journal;
 pub use crate::journal::{Note, OwnConfiguration, describe_note_failure};
 pub use crate::options::Options;
-pub use crate::own_envoy::{Notice, OwnEnvoy, StoreServiceOptions, run_own_envoy};
+pub use crate::own_envoy::{
+    Notice, OnHangup, OwnEnvoy, StoreServiceOptions, run_own_envoy, validate_output,
+};
 use crate::plugin::Plugin;
 use crate::probes::Probes;
 use crate::records::Records;

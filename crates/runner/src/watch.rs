@@ -45,6 +45,12 @@ impl Watch {
         &self.reported
     }
 
+    /// Returns what the files have at this moment, and takes it as reported.
+    pub fn read(&mut self) -> Content {
+        self.reported = read_all(&self.paths);
+        self.reported.clone()
+    }
+
     /// Reads the files, and returns each new content once.
     pub fn poll(&mut self) -> Option<Content> {
         let content = read_all(&self.paths);

@@ -40,13 +40,13 @@ use crate::error::Error;
 use crate::event::{Event, Reporter, Work};
 use crate::journal::Journal;
 use crate::plugin::Plugin;
+use crate::reload::Versions;
 use crate::settle::{PreparedSettle, Settle};
 use crate::supervisor::{DrainOptions, Interruption, Kind, Phase, Step, Supervisor};
 
 /// How long the last lines of an Envoy that has ended may take.
 const LAST_LINES: Duration = Duration::from_secs(5);
 const REQUIREMENT: &str = "; it needs Envoy 1.36 or newer with V8, which ENVOY_PATH can name";
-const FILTER_STATS: &str = "^extension_config_discovery.http_filter.idempotency.";
 
 /// The parts of `run` that begin their work once Envoy serves clients.
 pub struct Prepared {
@@ -71,8 +71,7 @@ pub struct Flags<'a> {
     journal: Journal,
     told: Told,
     plugin: Plugin,
-    /// How many filters Envoy was given after the first.
-    version: usize,
+    versions: Versions,
     /// The longest time that a request may take, under any configuration so far.
     max_request_time: Duration,
     /// The latest contact with the service, so that an outage is reported once.
@@ -101,13 +100,6 @@ pub struct Flags<'a> {
     reported_work: Option<(Work, Instant)>,
     /// When the conditions of Envoy were last looked at.
     checked_at: Instant,
-}
-
-/// How many filters Envoy has taken, and how many it has not.
-#[derive(PartialEq, Eq)]
-struct FilterLoads {
-    loaded: u64,
-    rejected: u64,
 }
 
 impl<'a> Flags<'a> {
@@ -139,7 +131,7 @@ impl<'a> Flags<'a> {
             journal: Journal::for_run(setup.options, setup.redis.as_ref()),
             told: Told::default(),
             plugin,
-            version: 0,
+            versions: Versions::default(),
             max_request_time,
             contact: Contact::Answered,
             outage: None,
@@ -261,8 +253,8 @@ impl Kind for Flags<'_> {
     fn describe_end(&mut self, status: ExitStatus) -> Error {
         self.relay_output(LAST_LINES);
 
-        // The log is held back only while a configuration loads, and version 0 is the first.
-        if self.held_log.is_some() && self.version == 0 {
+        // The log is held back only while a configuration loads.
+        if self.held_log.is_some() && self.versions.is_first() {
             return Error::usage(format!(
                 "Envoy did not start ({status}){}{}",
                 self.version_advice(),
@@ -274,13 +266,4 @@ impl Kind for Flags<'_> {
             self.take_held_log()
         ))
     }
-}
-
-fn read_filter_loads(admin: &Admin) -> Option<FilterLoads> {
-    let stats = admin.stats(FILTER_STATS)?;
-    let rejected = stats.sum(".update_rejected") + stats.sum(".update_failure");
-    Some(FilterLoads {
-        loaded: stats.sum(".config_reload"),
-        rejected,
-    })
 }

@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 use idempotency_admin::Admin;
 use idempotency_manifest::File;
 
-use super::{Flags, read_filter_loads};
+use super::Flags;
 use crate::error::Error;
 use crate::event::Event;
 use crate::journal::Configuration;
 use crate::options::Options;
 use crate::plugin::Plugin;
+use crate::reload::{Failure, swap};
 use crate::supervisor::{Interruption, Supervisor};
 use crate::watch::{Content, Watch};
 use crate::{acl, change, refusals};
 
-const ROUTE_STATS: &str = r"\.rds\.(ingress|execution)\.update_attempt$";
 const CERTIFICATE_STATS: &str =
     r"^listener\..*\.ssl_context_update_by_sds$|^sds\.certificate\.key_rotation_failed$";
 const NO_ANSWER: &str = "Envoy did not answer";
@@ -57,7 +57,11 @@ impl Watches {
         }
     }
 
-    fn poll(&mut self) -> Option<Changed> {
+    /// After `SIGHUP`, the configuration counts as changed at once.
+    fn poll(&mut self, has_hangup: bool) -> Option<Changed> {
+        if let Some(config) = self.config.as_mut().filter(|_| has_hangup) {
+            return Some(Changed::Config(config.read()));
+        }
         if let Some(content) = self.certificate.as_mut().and_then(Watch::poll) {
             return Some(Changed::Certificate(content));
         }
@@ -68,7 +72,7 @@ impl Watches {
 impl Flags<'_> {
     /// Applies a change of the configuration or the certificate, if there is one.
     pub(super) fn follow_files(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
-        match self.prepared.watches.poll() {
+        match self.prepared.watches.poll(supervisor.take_hangup()) {
             Some(Changed::Config(content)) => self.reload(supervisor, content)?,
             // Envoy would not read what it serves already.
             Some(Changed::Certificate(content))
@@ -209,11 +213,7 @@ impl Flags<'_> {
         self.max_request_time = self.max_request_time.max(plugin.stop_limit());
         self.held_log = Some(Vec::new());
 
-        let pushed = match self.send_to_envoy(supervisor, &plugin) {
-            Err(Interruption::EnvoyHangs(_)) => Err(Error::usage(NO_ANSWER)),
-            pushed => pushed?,
-        };
-        if let Err(error) = pushed {
+        if let Err(error) = self.send_to_envoy(supervisor, &plugin)? {
             let message = format!("{name}: {error}{}", self.take_held_log());
             self.reporter
                 .event(Event::NotReloaded(&Error { message, ..error }));
@@ -240,40 +240,27 @@ impl Flags<'_> {
         Ok(())
     }
 
-    /// Gives Envoy the filter and then its routes, and waits until it uses them. The inner error
-    /// says why Envoy keeps the previous filter.
+    /// Gives Envoy the filter and its routes. The inner error says why Envoy doesn't use them.
     fn send_to_envoy(
         &mut self,
         supervisor: &mut Supervisor,
         plugin: &Plugin,
     ) -> Result<Result<(), Error>, Interruption> {
-        let route_updates = |admin: &Admin| Some(admin.stats(ROUTE_STATS)?.sum(""));
-        let (before, routes_before) = supervisor.wait_for_envoy(self, |flags| {
-            read_filter_loads(&flags.admin).zip(route_updates(&flags.admin))
-        })?;
+        let files = self.files;
+        let updates = files.updates(&self.plugin, plugin, &mut self.versions);
+        let admin = self.admin.clone();
 
-        self.version += 1;
-        if let Err(error) = self.files.write_filter(plugin, self.version) {
-            return Ok(Err(error));
-        }
-        let after = supervisor.wait_for_envoy(self, |flags| {
-            read_filter_loads(&flags.admin).filter(|now| *now != before)
-        })?;
-        if after.rejected > before.rejected {
-            // The reason is in the log, which arrives by another way.
-            supervisor.tick(self)?;
-            return Ok(Err(Error::usage("Envoy rejected it")));
-        }
-
-        if let Err(error) = self.files.write_routes(plugin) {
-            self.warn(&format!("the time limits stay as they were, and so do the routes that pause payments: {error}"));
-            return Ok(Ok(()));
-        }
-        supervisor.wait_for_envoy(self, |flags| {
-            // One update for the routes of each of the two listeners.
-            route_updates(&flags.admin).filter(|now| *now >= routes_before + 2)
-        })?;
-        Ok(Ok(()))
+        let why = match swap(supervisor, self, &admin, &files.folder, &updates)? {
+            Ok(()) => return Ok(Ok(())),
+            Err(Failure::Draining) => "Envoy is being drained: restart the command".to_owned(),
+            Err(Failure::Rejected(_)) => {
+                // The reason is in the log, which arrives by another way.
+                supervisor.tick(self)?;
+                "Envoy rejected it".to_owned()
+            }
+            Err(Failure::Impossible(why) | Failure::Unknown(why)) => why,
+        };
+        Ok(Err(Error::usage(why)))
     }
 }
 

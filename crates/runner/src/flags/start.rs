@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use envoy_config::run::{Trust, forwarded_names, has_peer_as_caller};
 use idempotency_admin::Admin;
 
-use super::{Flags, read_filter_loads};
+use super::Flags;
 use crate::access_log::Contact;
+use crate::envoy_files::FILTER_STATS;
 use crate::error::Error;
 use crate::event::{Event, Started};
 use crate::journal::Configuration;
 use crate::network;
+use crate::reload::Counters;
 use crate::settle::PreparedSettle;
 use crate::supervisor::{Interruption, Kind as _, Supervisor};
 
@@ -90,8 +92,8 @@ impl Flags<'_> {
 
         let listen =
             supervisor.wait_for_envoy(self, |flags| flags.admin.listener_address("ingress"))?;
-        let loads = supervisor.wait_for_envoy(self, |flags| read_filter_loads(&flags.admin))?;
-        if loads.rejected > 0 {
+        let counters = supervisor.wait_for_envoy(self, |flags| Counters::read(&flags.admin))?;
+        if counters.loads(FILTER_STATS).rejected > 0 {
             supervisor.tick(self)?;
             return Err(Interruption::Failed(Error::usage(format!(
                 "Envoy did not load the filter{}{}",

@@ -1,7 +1,7 @@
 //! Keeps the configuration of the user's own Envoy in the history. It has a thread of its own, so a
 //! store that is down delays neither the start nor the supervision.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
@@ -10,19 +10,29 @@ use idempotency_records::store::Store;
 
 use super::config_history::Service;
 use super::{Configuration, Journal, TIMEOUT, describe_note_failure};
+use crate::stop_limit::stop_limit;
 
 /// What the user's own Envoy runs, and the store in which that is noted.
 #[derive(Clone)]
 pub struct OwnConfiguration {
     journal: Journal,
     configuration: Configuration,
+    settings: PathBuf,
+    max_request_time: Duration,
 }
 
 pub struct Keeper {
-    /// Takes whether Envoy may have written records.
-    stop: Sender<bool>,
+    settings: PathBuf,
+    /// How long a request may take, under any configuration so far.
+    max_request_time: Duration,
+    messages: Sender<Message>,
     /// Disconnects when the thread has ended.
     ended: Receiver<()>,
+}
+
+enum Message {
+    Follow(Service, Configuration),
+    Stop { has_written: bool },
 }
 
 impl OwnConfiguration {
@@ -34,11 +44,13 @@ impl OwnConfiguration {
             // `protect` has refused each change that the user has not accepted.
             journal: Journal::new(Some(store), service, true),
             configuration: Configuration::new(&filter.json, &filter.config, max_request_time),
+            settings: settings.to_owned(),
+            max_request_time,
         }
     }
 
-    /// Notes the configuration, and renews the note until `stop` has a message.
-    fn keep(mut self, stop: &Receiver<bool>, warn: impl Fn(String)) {
+    /// Notes each configuration, and renews the note until the stop.
+    fn keep(mut self, messages: &Receiver<Message>, warn: impl Fn(String)) {
         let mut had_failure = false;
 
         let has_written = loop {
@@ -48,8 +60,12 @@ impl OwnConfiguration {
             }
             had_failure = failure.is_some();
 
-            match stop.recv_timeout(Journal::pause(had_failure)) {
-                Ok(has_written) => break has_written,
+            match messages.recv_timeout(Journal::pause(had_failure)) {
+                Ok(Message::Follow(service, configuration)) => {
+                    self.journal.instance.service = service;
+                    self.configuration = configuration;
+                }
+                Ok(Message::Stop { has_written }) => break has_written,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break true,
             }
@@ -65,19 +81,37 @@ impl OwnConfiguration {
 
 impl Keeper {
     pub fn start(own: OwnConfiguration, warn: impl Fn(String) + Send + 'static) -> Self {
-        let (stop, stopped) = mpsc::channel();
+        let (messages, received) = mpsc::channel();
         let (alive, ended) = mpsc::channel();
+        let keeper = Self {
+            settings: own.settings.clone(),
+            max_request_time: own.max_request_time,
+            messages,
+            ended,
+        };
 
         std::thread::spawn(move || {
-            own.keep(&stopped, warn);
+            own.keep(&received, warn);
             drop(alive);
         });
-        Self { stop, ended }
+        keeper
+    }
+
+    /// Notes that a reload has given Envoy this filter.
+    pub fn follow(&mut self, filter: &Loaded) {
+        let Loaded { json, config } = filter;
+        let request_time = stop_limit(config, Duration::ZERO);
+        self.max_request_time = self.max_request_time.max(request_time);
+
+        let _ = self.messages.send(Message::Follow(
+            Service::of_own_envoy(&self.settings, config),
+            Configuration::new(json, config, self.max_request_time),
+        ));
     }
 
     /// Notes that Envoy has ended. If that takes too long, the entry's lease runs out instead.
     pub fn stop(self, has_written: bool) {
-        let _ = self.stop.send(has_written);
+        let _ = self.messages.send(Message::Stop { has_written });
         let _ = self.ended.recv_timeout(TIMEOUT);
     }
 }

@@ -1,7 +1,7 @@
 //! Runs the user's own Envoy with the output of `protect`, beside its store service.
 //!
-//! The store service starts first and stops last, and Envoy is drained in between. Nothing here
-//! writes or reloads Envoy's file, because only `protect` can tell whether a change is safe.
+//! The store service starts first and stops last, and Envoy is drained in between. Envoy gets a
+//! `private_copy` of the output, through which `changes` applies later ones.
 
 #![allow(
     clippy::disallowed_methods,
@@ -9,7 +9,11 @@
 )]
 
 mod arguments;
+mod changes;
+mod modules;
+mod private_copy;
 mod store_service;
+mod validation;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -20,20 +24,23 @@ use std::time::Duration;
 
 use idempotency_admin::Admin;
 use idempotency_admin::drain::Report;
+use idempotency_manifest::File;
 
+pub use self::changes::OnHangup;
+use self::modules::Modules;
+use self::private_copy::PrivateCopy;
 use self::store_service::StoreService;
 pub use self::store_service::StoreServiceOptions;
+pub use self::validation::validate_output;
+use crate::control::{Control, Outcome};
 use crate::error::Error;
 use crate::event::Event;
 use crate::journal::{Keeper, OwnConfiguration};
 use crate::probes::Probes;
+use crate::reload::PrivateFolder;
 use crate::signals::Signals;
 use crate::supervisor::{DrainOptions, Interruption, Kind, Phase, Step, Supervisor, TICK};
-use crate::watch::Watch;
 use crate::{envoy, envoy_binary, network};
-
-const NO_RELOAD: &str =
-    "SIGHUP changes nothing\n  -> to apply the output of `protect`, restart this command";
 
 pub struct OwnEnvoy {
     /// The folder of the settings, as an absolute path. Envoy and the store service work in it.
@@ -51,6 +58,7 @@ pub struct OwnEnvoy {
     pub probes: Option<SocketAddr>,
     /// `None` if Envoy has no admin interface at a known address.
     pub drain: Option<DrainOptions>,
+    pub on_hangup: OnHangup,
     /// What to note in the store. `None` if this machine has no way to it.
     pub note: Option<OwnConfiguration>,
 }
@@ -64,7 +72,11 @@ pub enum Notice<'a> {
     },
     Started,
     Warning(&'a str),
-    OutputChanged,
+    Reloaded {
+        is_enforcing: bool,
+    },
+    /// `SIGHUP` has found nothing to apply.
+    Unchanged,
     Stopping,
     /// What the drain waits for, and for how long at most.
     Waiting(&'a str, Duration),
@@ -78,17 +90,38 @@ struct Own<'a> {
     notify: &'a dyn Fn(Notice<'_>),
     /// Whether Envoy may have served requests.
     has_started: bool,
+    has_rejected_output: bool,
     store_service: Option<StoreService<'a>>,
     probes: Option<Probes>,
-    output: Option<Watch>,
+    drain: Option<DrainOptions>,
+    keeper: Option<Keeper>,
+    /// The output that Envoy runs.
+    output: Vec<u8>,
+    /// Whether Envoy may have a part of a later output too.
+    is_in_doubt: bool,
+    modules: Modules,
+    folder: Option<&'a PrivateFolder>,
+    /// The error is a clause that says why each change needs a restart.
+    copy: Result<PrivateCopy<'a>, String>,
+    control: Option<Control>,
     /// Those of other threads.
     warnings: Receiver<String>,
+}
+
+impl OwnEnvoy {
+    /// The output as it would be with this content.
+    fn output_file(&self, bytes: &[u8]) -> File {
+        File {
+            name: self.output.display().to_string(),
+            bytes: bytes.to_vec(),
+        }
+    }
 }
 
 /// Starts the store service and Envoy, and supervises them until a signal has stopped them. Call it
 /// on the main thread, which neither outlives.
 pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<(), Error> {
-    let arguments = arguments::for_envoy(&options.output, &options.envoy_arguments)?;
+    let mut arguments = arguments::for_envoy(&options.output, &options.envoy_arguments)?;
     let binary = envoy_binary::find_installed_first(&|event| notify(Notice::Search(event)))?;
     if let Some(drain) = &options.drain {
         network::check_admin_is_free(&drain.admin)?;
@@ -118,6 +151,21 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
         }
     }
 
+    let warn = |text: &str| notify(Notice::Warning(text));
+    let control = Control::listen(&options.output).inspect_err(|text| warn(text));
+    let modules = Modules::read(&options.output_file(&options.output_bytes), &options.folder);
+    let folder = PrivateFolder::create().map_err(|error| error.message);
+    let copy = match &folder {
+        Ok(folder) => PrivateCopy::create(options, folder),
+        Err(why) => Err(why.clone()),
+    };
+    match &copy {
+        Ok(copy) => arguments = arguments::for_envoy(&copy.bootstrap(), &options.envoy_arguments)?,
+        // A missing admin interface has a warning of its own.
+        Err(_) if options.drain.is_none() => {}
+        Err(why) => warn(&format!("each change will need a restart, because {why}")),
+    }
+
     notify(Notice::Starting { envoy: &binary });
     let mut command = Command::new(&binary);
     command
@@ -136,9 +184,17 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
         options,
         notify,
         has_started: options.drain.is_none(),
+        has_rejected_output: false,
         store_service,
         probes: probes.clone(),
-        output: Watch::new(&options.output, options.output_bytes.clone()),
+        drain: options.drain.clone(),
+        keeper,
+        output: options.output_bytes.clone(),
+        is_in_doubt: false,
+        modules,
+        folder: folder.as_ref().ok(),
+        copy,
+        control: control.ok(),
         warnings,
     };
     let result = Supervisor::run(&mut own, envoy, signals, probes);
@@ -146,9 +202,15 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     if let Some(service) = own.store_service.take() {
         service.stop();
     }
-    if let Some(keeper) = keeper {
+    if let Some(keeper) = own.keeper.take() {
         // An Envoy that has failed at its start has written no record.
         keeper.stop(result.is_ok() || own.has_started);
+    }
+    if own.has_rejected_output {
+        return Err(Error::interrupted(format!(
+            "Envoy has rejected the filter or the routes of {}. Its own log says why",
+            options.output.display()
+        )));
     }
     if result.is_ok() {
         notify(Notice::Stopped);
@@ -158,7 +220,7 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
 
 impl Kind for Own<'_> {
     fn drain_options(&self) -> Option<DrainOptions> {
-        self.options.drain.clone()
+        self.drain.clone()
     }
 
     fn start(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
@@ -174,6 +236,13 @@ impl Kind for Own<'_> {
         }
         self.has_started = true;
 
+        let is_loaded = |own: &Self| own.copy.as_ref().map_or(Some(true), PrivateCopy::is_loaded);
+        if !supervisor.wait_for_envoy(self, is_loaded)? {
+            // It is drained as after a signal, because another listener may have taken payments.
+            self.has_rejected_output = true;
+            return Err(Interruption::Signal);
+        }
+
         let admin = Admin::at(&drain.admin);
         for warning in supervisor.in_background(self, move || drain.check())? {
             (self.notify)(Notice::Warning(&warning));
@@ -187,16 +256,16 @@ impl Kind for Own<'_> {
     }
 
     fn apply_changes(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
-        if supervisor.take_hangup() {
-            (self.notify)(Notice::Warning(NO_RELOAD));
-        }
-        if self.output.as_mut().and_then(Watch::poll).is_some() {
-            (self.notify)(Notice::OutputChanged);
-        }
-        Ok(())
+        self.follow_requests(supervisor)
     }
 
-    fn tick(&mut self, _: Phase) -> Result<(), Error> {
+    fn tick(&mut self, phase: Phase) -> Result<(), Error> {
+        match (&self.control, phase) {
+            (Some(control), Phase::Starting) => control.refuse(&Outcome::Starting),
+            (Some(control), Phase::Stopping) => control.refuse(&Outcome::Stopping),
+            (None, _) | (_, Phase::Serving) => {}
+        }
+
         for warning in self.warnings.try_iter() {
             (self.notify)(Notice::Warning(&warning));
         }

@@ -40,7 +40,7 @@ pub struct StoreService<'a> {
     options: &'a StoreServiceOptions,
     folder: &'a Path,
     /// The file that Envoy has loaded. The one in the folder may name another store by now.
-    output: &'a [u8],
+    output: Vec<u8>,
     /// Those of `run`, which include its health and its metrics.
     probes: Option<Probes>,
     state: State,
@@ -73,7 +73,7 @@ impl<'a> StoreService<'a> {
     pub fn start(
         options: &'a StoreServiceOptions,
         folder: &'a Path,
-        output: &'a [u8],
+        output: &[u8],
         probes: Option<Probes>,
     ) -> Result<Self, Error> {
         if let Some(probes) = &probes {
@@ -83,7 +83,7 @@ impl<'a> StoreService<'a> {
         let mut service = Self {
             options,
             folder,
-            output,
+            output: output.to_vec(),
             probes,
             state: State::Ended {
                 restart_at: Instant::now(),
@@ -143,6 +143,12 @@ impl<'a> StoreService<'a> {
         }
     }
 
+    /// Takes the output that a reload has applied, for its next start. It needs no start for that,
+    /// since no reload changes the store.
+    pub fn follow(&mut self, output: &[u8]) {
+        output.clone_into(&mut self.output);
+    }
+
     pub fn id(&self) -> Option<u32> {
         match &self.state {
             State::Running { child, .. } => Some(child.process.id()),
@@ -183,7 +189,7 @@ impl<'a> StoreService<'a> {
 
         // It prints one line for each address that it has bound.
         let addresses = 1 + usize::from(admin_listen.is_some());
-        let output = self.output.to_vec();
+        let output = self.output.clone();
         std::thread::Builder::new().spawn(move || {
             let _ = stdin.write_all(&output);
             drop(stdin);

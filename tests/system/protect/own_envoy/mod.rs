@@ -3,6 +3,7 @@
 
 mod both_kinds;
 mod notes;
+mod reload;
 mod slow_start;
 mod start;
 mod stop;

@@ -17,9 +17,8 @@ async fn a_restarted_store_service_keeps_the_store_of_the_running_envoy() {
     let urls = [redis.blocking().url(), empty.blocking().url()];
     shop.folder.edit("idempotency.yaml", &urls[0], &urls[1]);
     shop.folder
-        .run("protect --offline --allow changed-store")
-        .expect(0, "wrote");
-    wait_for_output(&run, "protected.yaml has changed, but Envoy keeps running").await;
+        .run("protect --allow changed-store")
+        .expect(0, "isn't live yet");
 
     let envoy = child(&run, "--config-path");
     kill(child(&run, "serve-store").unwrap());

@@ -1,6 +1,7 @@
 //! `idempotency run` with the section `envoy`.
 
 mod checks;
+mod hangup;
 mod options;
 mod printer;
 

@@ -12,6 +12,7 @@ use idempotency_manifest::File;
 use idempotency_options::{EnvoySection, Store};
 use idempotency_runner::{DrainOptions, OwnEnvoy, StoreServiceOptions, stop_limit};
 
+use super::hangup;
 use crate::commands::run::{Args, own_note};
 use crate::exit::Failure;
 use crate::last_output::LastOutput;
@@ -50,6 +51,7 @@ pub fn build(
         store_service,
         probes,
         drain,
+        on_hangup: hangup::handler(last.path.clone()),
         note: own_note::for_output(
             &args.store,
             settings,

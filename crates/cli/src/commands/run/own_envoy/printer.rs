@@ -2,7 +2,7 @@
 //!
 //! Standard output belongs to Envoy, whose access logs users collect from it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use idempotency::config::{Config, shown};
@@ -17,7 +17,7 @@ pub struct Printer<'a> {
     progress: RefCell<Progress<'a>>,
     /// That of the file which Envoy loads.
     name: String,
-    is_enforcing: bool,
+    is_enforcing: Cell<bool>,
     drain_timeout: Duration,
 }
 
@@ -32,7 +32,7 @@ impl<'a> Printer<'a> {
             output,
             progress: RefCell::new(Progress::new(output)),
             name: last.path.display().to_string(),
-            is_enforcing: config.enforced_rules().next().is_some(),
+            is_enforcing: Cell::new(config.enforced_rules().next().is_some()),
             drain_timeout,
         }
     }
@@ -47,25 +47,30 @@ impl<'a> Printer<'a> {
                 output.print_error(&format!("starting {} with {name}", envoy.display()));
             }
             Notice::Started => {
-                let mode = if self.is_enforcing {
-                    "the filter enforces its rules"
-                } else {
-                    "no rule is enforced yet, so a retry still runs again"
-                };
+                let mode = self.mode();
                 output.print_error(&format!(
                     "ready: {mode}. A stop waits up to {} for running requests",
                     shown(self.drain_timeout)
                 ));
             }
             Notice::Warning(text) => output.warn(text),
-            Notice::OutputChanged => output.warn(&format!(
-                "{name} has changed, but Envoy keeps running with the earlier file\n  -> restart this command, for \
-                 example with `systemctl restart` or `docker compose restart` and its name"
-            )),
+            Notice::Reloaded { is_enforcing } => {
+                self.is_enforcing.set(is_enforcing);
+                output.print_error(&format!("reloaded {name}: {}", self.mode()));
+            }
+            Notice::Unchanged => output.print_error(&format!("Envoy already has {name}")),
             Notice::Stopping => output.print_error("stopping: running requests can finish"),
             Notice::Waiting(awaited, left) => self.progress.borrow_mut().report(awaited, left),
             Notice::Drained(report) => output.warn_of(drain_report::warnings(report)),
             Notice::Stopped => output.print_error("stopped"),
+        }
+    }
+
+    fn mode(&self) -> &'static str {
+        if self.is_enforcing.get() {
+            "the filter enforces its rules"
+        } else {
+            "no rule is enforced yet, so a retry still runs again"
         }
     }
 }
