@@ -1,6 +1,7 @@
 //! An Envoy that starts from the parts serves as one that starts from the output, and its dump reads
 //! the same.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -9,9 +10,10 @@ use idempotency_manifest::{File, NodeAtPath};
 use idempotency_runner::split::{BOOTSTRAP, Part, Split};
 use serde_json::Value;
 use testkit::envoy::binary;
+use testkit::files::project;
 use testkit::scratch::Scratch;
 use testkit::{
-    FakeService, Port, Process, Protocol, Redis, Request, Response, START_PATIENCE, Tls,
+    Client, FakeService, Port, Process, Protocol, Redis, Request, Response, START_PATIENCE, Tls,
     eventually, poll_until, process, send_once,
 };
 
@@ -36,6 +38,7 @@ impl Site {
         let folder = Folder::new(&[
             &format!("store: redis://{}", redis.addr()),
             &format!("admin: {}", admin.addr()),
+            "admin_layer: true",
             "listeners: [plain, secure]",
         ]);
 
@@ -92,6 +95,15 @@ impl Site {
         self.start(bootstrap.as_ref()).await
     }
 
+    /// Gives Envoy the output of the folder's present files.
+    async fn reload(&self, running: &Split) {
+        let swap = swap_to(running, &fresh_output(&self.folder));
+
+        for (index, part) in swap.parts.iter().enumerate() {
+            self.swap(part, index + 1).await;
+        }
+    }
+
     async fn swap(&self, part: &Part, version: usize) {
         let path = format!("/stats?filter={}update_success", part.stats);
         let before = self.admin_text(&path).await;
@@ -104,6 +116,25 @@ impl Site {
     async fn admin_text(&self, path: &str) -> String {
         let response = send_once(self.admin.addr(), Protocol::Http1, &Request::get(path)).await;
         response.unwrap().text()
+    }
+
+    async fn stats_names(&self) -> BTreeSet<String> {
+        let stats = self.admin_text("/stats").await;
+        let names = stats.lines().filter_map(|line| line.split_once(": "));
+
+        names.map(|(name, _)| name.to_owned()).collect()
+    }
+
+    /// Runs `restart-service` for the payments of `shop`, and returns its messages.
+    fn restart_service(&self, action: &str) -> String {
+        let output = Command::new(project("deploy/restart/restart-service.sh"))
+            .args(["--admin", &format!("http://{}", self.admin.addr())])
+            .args(["--cluster", "shop", "--payments-only", action])
+            .output()
+            .unwrap();
+
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
     }
 
     async fn ask(&self, request: &Request) -> Response {
@@ -176,34 +207,92 @@ async fn two_listeners_run_a_payment_once_and_the_commands_find_them_as_written(
         .edit(ENVOY, "cluster: shop, timeout", "cluster: till, timeout");
     let rule = "prefix: /pay } }\n  execute_timeout: 200s";
     site.folder.edit(SETTINGS, "prefix: /payments } }", rule);
-    let swap = swap_to(&running, &fresh_output(&site.folder));
-    for (index, part) in swap.parts.iter().enumerate() {
-        site.swap(part, index + 1).await;
-    }
+    site.reload(&running).await;
 
     let first = site.ask(&payment("/payouts", "new")).await;
     assert!(site.ask(&payment("/payouts", "new")).await.replays(&first));
     assert_eq!(till.executions_of("new"), 1);
 
     let of_parts = site.reading().await;
+    let stats_of_parts = site.stats_names().await;
     let compared = site.folder.run("protect").expect(0, "");
     let drain = format!("drain http://{}", site.admin.addr());
     let drained = site.folder.run(&drain).expect(0, "");
     for text in [compared.err, drained.err] {
         assert!(
-            !text.contains("[changed-") && !text.contains("can't"),
+            !text.contains("[changed-") && !text.contains("compared only"),
             "{text}"
         );
     }
     envoy.kill();
 
     let _envoy = site.start("protected.yaml".as_ref()).await;
+    let mut lost_stats = site.stats_names().await;
+    lost_stats.retain(|name| !stats_of_parts.contains(name));
+    assert_eq!(lost_stats, BTreeSet::new());
+
     let of_output = site.reading().await;
     assert_eq!(of_parts.1, of_output.1);
     assert_eq!(of_parts.0.len(), of_output.0.len());
     for (joined, whole) in of_parts.0.iter().zip(&of_output.0) {
         assert_eq!(joined, whole);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_paused_payment_keeps_its_route_and_its_pause_through_a_reload() {
+    let site = Site::new().await;
+    let waiting = "mode: enforce\n  execute_timeout: 2m\n  wait_for_service: 30s";
+    site.folder.edit(SETTINGS, "mode: enforce", waiting);
+    let running = split(&site.folder, site.private.path());
+    let _envoy = site.start_split(&running).await;
+    let refusals = async || {
+        site.admin_text("/stats?filter=^http.idempotency_execute.*rq_5xx")
+            .await
+    };
+
+    let messages = site.restart_service("--pause");
+    assert!(!messages.contains("maintenance mode"), "{messages}");
+    let before = refusals().await;
+    let client = Client::connect(site.plain.addr(), Protocol::Http1).await;
+    let pending = client.start(&payment("/payments", "one")).await.unwrap();
+    eventually("the payment waits", async || refusals().await != before).await;
+
+    // The route gets another ID.
+    site.folder.edit(
+        ENVOY,
+        "timeout: 9s",
+        "timeout: 9s, host_rewrite_literal: new",
+    );
+    site.reload(&running).await;
+    let before = refusals().await;
+    eventually("the payment tries again", async || {
+        refusals().await != before
+    })
+    .await;
+    assert_eq!(site.service.executions_of("one"), 0);
+
+    site.restart_service("--resume");
+    assert!(pending.finish().await.unwrap().ran());
+    assert_eq!(site.service.executions_of("one"), 1);
+
+    // The comparisons with the running Envoy find a real change, and no other.
+    let dump = site
+        .private
+        .put("dump.json", &site.admin_text("/config_dump").await);
+    let against = format!("validate protected.yaml --against {dump}");
+    let unchanged = site.folder.run(&against);
+    assert!(
+        !format!("{unchanged:?}").contains("[changed-"),
+        "{unchanged:?}"
+    );
+    let output = site.folder.text("protected.yaml");
+    let output = output.replace(r#""scope": "shared""#, r#""scope": [{ "constant": "a" }]"#);
+    site.folder.0.put("protected.yaml", &output);
+    site.folder.run(&against).expect(1, "[changed-scope]");
+    site.folder
+        .run("shadow")
+        .expect(1, "uses a different scope");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,6 +2,7 @@
 static_resources:
   listeners:
   - name: plain
+    traffic_direction: INBOUND
     address:
       socket_address: { address: 127.0.0.1, port_value: 10000 }
     filter_chains:
@@ -27,6 +28,7 @@ static_resources:
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
   - name: secure
+    traffic_direction: INBOUND
     address:
       socket_address: { address: 127.0.0.1, port_value: 10443 }
     default_filter_chain:
