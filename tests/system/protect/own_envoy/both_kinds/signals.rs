@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
 
@@ -101,4 +102,27 @@ async fn sigint_and_sigquit_end_a_drain_early() {
         assert_eq!(run.exit_code().await, Some(1), "{kind:?}: {}", run.output());
         assert_eq!(shop.service.executions_of("held"), 1);
     }
+}
+
+/// A process that inherits an ignored SIGCHLD can't learn that its children have ended.
+#[tokio::test(flavor = "multi_thread")]
+async fn it_ends_with_envoy_even_if_its_parent_ignores_sigchld() {
+    for_both(async |kind| {
+        let (shop, redis) = new_shop().await;
+        let mut command = kind.command(&shop, &redis);
+        // SAFETY: the closure only makes a system call.
+        unsafe {
+            command.pre_exec(|| {
+                libc::signal(libc::SIGCHLD, libc::SIG_IGN);
+                Ok(())
+            });
+        }
+        let mut run = kind.ready(shop.spawn(command)).await;
+
+        run.signal_children(libc::SIGKILL);
+
+        assert_eq!(run.exit_code().await, Some(1), "{}", run.output());
+        assert!(run.output().contains("Envoy has ended"), "{}", run.output());
+    })
+    .await;
 }
