@@ -93,6 +93,16 @@ fn a_rejection_puts_the_earlier_output_and_module_back() {
     let ended = without_writing(&folder, rejected).expect(exit::USAGE, "a bad route");
 
     assert!(!ended.out.contains("wrote"), "{ended:?}");
+    ended.expect(exit::USAGE, "Nothing was written");
+}
+
+#[test]
+fn the_rejection_of_an_output_that_was_written_offline_warns_of_a_restart() {
+    let folder = edited_folder();
+    folder.protect_offline().expect(0, "wrote");
+
+    answered(&folder, "protect", Outcome::Rejected(String::new()))
+        .expect(exit::USAGE, "Don't restart Envoy until then");
 }
 
 #[test]

@@ -38,17 +38,13 @@ impl Reload {
             reply.outcome =
                 Outcome::Failed(format!("another command has replaced {name} meanwhile"));
         } else if let Outcome::Rejected(why) = &reply.outcome {
-            if is_live_somewhere {
-                let why = format!("several Envoys use {name}, and only some reject it: {why}");
-                reply.outcome = Outcome::Failed(why);
-            } else if let Err(error) = files.restore() {
-                return Some(Self(Reply {
-                    outcome: Outcome::Failed(format!(
-                        "Envoy rejects {name}, and the earlier file can't be put back ({error}): {why}"
-                    )),
-                    restart: None,
-                }));
-            }
+            reply.outcome = if is_live_somewhere {
+                Outcome::Failed(format!(
+                    "several Envoys use {name}, and only some reject it: {why}"
+                ))
+            } else {
+                Outcome::Rejected(format!("{why}\n  -> {}", take_back(files, text)))
+            };
         }
         Some(Self(reply))
     }
@@ -95,8 +91,7 @@ impl Reload {
             }
             Outcome::Rejected(_) => {
                 return Err(Failure::usage(format!(
-                    "Envoy rejects the change, and keeps serving with its earlier configuration: {why}\n  -> correct \
-                     your files, and run this command again. The earlier output is still in place"
+                    "Envoy rejects the change, and keeps serving with its earlier configuration: {why}"
                 )));
             }
             Outcome::Failed(_) => {
@@ -118,6 +113,20 @@ impl Reload {
             "the change isn't live yet, because {why}\nnext: {next}"
         ))
     }
+}
+
+/// Undoes the writing of a rejected output, and returns the advice for the user.
+fn take_back(files: &Files, text: &str) -> String {
+    let name = files.output.display();
+    let state = match files.restore() {
+        Ok(()) if !files.has_output(text) => "Nothing was written".to_owned(),
+        Ok(()) => format!("Don't restart Envoy until then, because {name} already had this change"),
+        Err(error) => {
+            format!("Don't restart Envoy until then, because {name} can't be put back: {error}")
+        }
+    };
+
+    format!("correct your files, and run this command again. {state}")
 }
 
 fn ask(run: &Peer, text: &str) -> Option<Reply> {
