@@ -14,7 +14,8 @@ done
 logs="${CARGO_TARGET_DIR:-target}/e2e-matrix"
 mkdir -p "$logs"
 cargo_test=(cargo test --locked --workspace --features idempotency-native/test-hooks)
-of_run=(run::advice:: run::callers:: run::connections:: run::forwarding:: run::operation:: run::reload:: run::requests:: run::uncovered::)
+of_run=(run::advice:: run::callers:: run::connections:: run::forwarding:: run::operation:: run::reload:: run::requests:: run::uncovered::
+    protect::own_envoy::applying:: protect::own_envoy::ten_changes::)
 failed=0
 table=''
 for version in "${versions[@]}"; do

@@ -1,6 +1,7 @@
 //! `idempotency run` with the section `envoy`: it starts the output of `protect` and its store
 //! service.
 
+mod applying;
 mod both_kinds;
 mod notes;
 mod reload;
@@ -8,6 +9,7 @@ mod slow_start;
 mod start;
 mod stop;
 mod supervision;
+mod ten_changes;
 
 use std::process::Command;
 
