@@ -158,6 +158,27 @@ fn assert_all_warnings_are_about_rules(running: &Running) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sighup_reloads_the_file_but_nothing_does_during_a_drain() {
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    let file = scratch.put("idempotency.yaml", FIRST);
+    let running = Running::start(
+        &url(&service),
+        &["--config", &file, "--store=embedded", "--json"],
+    )
+    .await;
+    let (key, payment) = new_payment("/pay");
+    let first = running.ask(&payment).await;
+
+    event_after(&running, "reloaded", || running.signal(libc::SIGHUP)).await;
+    assert!(running.ask(&payment).await.replays(&first));
+    assert_eq!(service.executions_of(&key), 1);
+
+    let admin = running.folder().unwrap().join("admin.sock");
+    testkit::cli::run(&["drain", &format!("unix:{}", admin.display())]).expect(0, "");
+    assert_reload_fails(&running, "being drained", || running.signal(libc::SIGHUP)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);

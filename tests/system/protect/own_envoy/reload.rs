@@ -1,8 +1,12 @@
 //! `protect` and SIGHUP give the running Envoy a change, or leave it as it is.
 
+mod private_copy;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
 
+use testkit::cli::command;
 use testkit::envoy::binary;
 use testkit::{
     Client, FakeService, PATIENCE, Pending, Process, Protocol, Redis, Request, START_PATIENCE,
@@ -24,12 +28,29 @@ const LENIENT_ENVOY: &str = r#"#!/bin/sh
 [ "$1" = --mode ] || exec "$ENVOY" "$@"
 "#;
 
+/// An Envoy whose validation leaves the file `validating`, and doesn't end.
+const STUCK_ENVOY: &str = r#"#!/bin/sh
+[ "$1" = --mode ] || exec "$ENVOY" "$@"
+touch validating
+exec sleep 600
+"#;
+
 impl Shop {
     async fn embedded() -> Self {
         Self::new("embedded", false).await
     }
 
-    fn start_in_shadow_mode(&self) {
+    /// Starts `run` with a script in place of Envoy, which finds the real one in `$ENVOY`.
+    async fn start_with_script(&self, script: &str) -> Process {
+        let envoy = self.folder.0.put("envoy", script);
+        fs::set_permissions(&envoy, Permissions::from_mode(0o755)).unwrap();
+
+        let mut command = self.command(&[]);
+        command.env("ENVOY", binary()).env("ENVOY_PATH", envoy);
+        ready(self.spawn(command)).await
+    }
+
+    fn protect_in_shadow_mode(&self) {
         self.folder.edit(SETTINGS, ENFORCE, SHADOW);
         fs::remove_file(self.folder.0.path().join("protected.yaml")).unwrap();
         self.protect();
@@ -63,14 +84,18 @@ impl Shop {
         response.unwrap().text()
     }
 
+    async fn begin_payment(&self, key: &str) -> Pending {
+        let client = Client::connect(self.ingress.addr(), Protocol::Http1).await;
+        client.start(&payment(key)).await.unwrap()
+    }
+
     /// Begins a payment, and returns once the pause holds it as one of `count`.
     async fn begin_waiting_payment(&self, key: &str, count: usize) -> Pending {
-        let client = Client::connect(self.ingress.addr(), Protocol::Http1).await;
-        let pending = client.start(&payment(key)).await.unwrap();
+        let pending = self.begin_payment(key).await;
 
-        let gauge = format!("wasmcustom.idempotency.in_flight: {count}\n");
+        let gauge = format!("wasmcustom.idempotency.waiting_for_service: {count}\n");
         eventually("the payment waits", async || {
-            let stats = Request::get("/stats?filter=idempotency.in_flight");
+            let stats = Request::get("/stats?filter=waiting_for_service");
             self.ask_admin(&stats).await.contains(&gauge)
         })
         .await;
@@ -92,7 +117,7 @@ async fn hang_up(run: &Process, answer: &str) {
 async fn after_the_step_to_enforcing_a_retry_on_an_idle_connection_runs_once() {
     let redis = Redis::start().await;
     let shop = Shop::on_redis(&redis.blocking().url()).await;
-    shop.start_in_shadow_mode();
+    shop.protect_in_shadow_mode();
     let run = shop.start(&["--", "--concurrency", "3"]).await;
     let envoy = child(&run, "--config-path");
     assert_eq!(shop.runs_of_retried("/payments").await, 2);
@@ -178,7 +203,28 @@ async fn a_new_rule_gets_its_new_route_and_cluster() {
     );
     shop.folder.edit("envoy.yaml", "  clusters:\n", &cluster);
     shop.add_rule_for_refunds();
+
+    // Refunds meet each step of the reload.
+    let ingress = shop.ingress.addr();
+    let (done, mut is_done) = tokio::sync::oneshot::channel();
+    let load = tokio::spawn(async move {
+        let mut answers = Vec::new();
+        let mut ticks = tokio::time::interval(Duration::from_millis(20));
+        while is_done.try_recv().is_err() {
+            let key = unique_key();
+            let refund = Request::post("/refunds").key(&key).body("amount=1");
+            let response = send_once(ingress, Protocol::Http1, &refund).await.unwrap();
+            answers.push((key, response.ran()));
+            ticks.tick().await;
+        }
+        answers
+    });
     shop.folder.run("protect").expect(0, LIVE);
+    done.send(()).unwrap();
+    for (key, has_run) in load.await.unwrap() {
+        let runs = shop.service.executions_of(&key) + bank.executions_of(&key);
+        assert_eq!((has_run, runs), (true, 1));
+    }
 
     let refund = Request::post("/refunds").key("refund").body("amount=1");
     let first = shop.ask(&refund).await;
@@ -193,13 +239,11 @@ async fn a_new_rule_gets_its_new_route_and_cluster() {
 async fn after_a_rejected_route_table_the_earlier_rules_and_routes_serve() {
     for is_validated in [true, false] {
         let shop = Shop::embedded().await;
-        let mut command = shop.command(&[]);
-        if !is_validated {
-            let envoy = shop.folder.0.put("envoy", LENIENT_ENVOY);
-            fs::set_permissions(&envoy, Permissions::from_mode(0o755)).unwrap();
-            command.env("ENVOY", binary()).env("ENVOY_PATH", envoy);
-        }
-        let run = ready(shop.spawn(command)).await;
+        let run = if is_validated {
+            shop.start(&[]).await
+        } else {
+            shop.start_with_script(LENIENT_ENVOY).await
+        };
         let bootstrap = shop.folder.text("envoy.yaml");
 
         shop.set_header(SEARCH_ROUTE, "host");
@@ -229,7 +273,7 @@ async fn a_change_that_needs_a_restart_applies_nothing() {
     let shop = Shop::embedded().await;
     let module = shop.folder.0.path().join("idempotency.wasm");
     // An empty custom section makes it the module of another version.
-    let earlier_module = [fs::read(&module).unwrap(), b"\0\x02\x01x".to_vec()].concat();
+    let other_module = [fs::read(&module).unwrap(), b"\0\x02\x01x".to_vec()].concat();
     let run = shop.start(&[]).await;
     let bootstrap = shop.folder.text("envoy.yaml");
 
@@ -244,7 +288,8 @@ async fn a_change_that_needs_a_restart_applies_nothing() {
     // Envoy would read the module's file again for the new rule.
     shop.folder.0.put("envoy.yaml", &bootstrap);
     shop.protect();
-    fs::write(&module, earlier_module).unwrap();
+    fs::write(&module, other_module).unwrap();
+    // Without the user's file, `run` can't make the output again, and put the module back.
     fs::rename(
         shop.folder.0.path().join("envoy.yaml"),
         shop.folder.0.path().join("away.yaml"),
@@ -283,12 +328,13 @@ async fn no_drain_lets_a_change_through() {
     let shop = Shop::embedded().await;
     let barrier = shop.service.hold("/payments");
     let mut run = shop.start(&[]).await;
-    let pending = shop.begin_waiting_payment("held", 1).await;
+    let pending = shop.begin_payment("held").await;
     shop.service.wait_executions_of("held", 1, PATIENCE).await;
     shop.add_rule_for_refunds();
 
     // `run` knows nothing of this drain, which ends with an error while the payment runs.
-    shop.folder.run("drain --timeout 1s");
+    let drain = format!("drain http://{} --timeout 1s", shop.admin.addr());
+    shop.folder.run(&drain).expect(1, "");
     shop.folder.run("protect").expect(0, NOT_LIVE);
 
     run.terminate();
@@ -304,9 +350,28 @@ async fn no_drain_lets_a_change_through() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stop_does_not_wait_for_a_validation() {
+    let shop = Shop::embedded().await;
+    let run = shop.start_with_script(STUCK_ENVOY).await;
+    shop.add_rule_for_refunds();
+    let mut protect = command(&["protect"]);
+    protect.current_dir(shop.folder.0.path());
+    let mut protect = Process::start(protect, shop.folder.0.put("protect.log", ""));
+
+    let sign = shop.folder.0.path().join("validating");
+    eventually("Envoy validates", async || sign.exists()).await;
+    assert_eq!(shop.runs_of_retried("/payments").await, 1);
+    let log = stop(run).await;
+
+    assert!(!log.contains("reloaded"), "{log}");
+    assert_eq!(protect.exit_code().await, Some(0));
+    assert!(protect.output().contains(NOT_LIVE), "{}", protect.output());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sighup_applies_a_safe_output_but_not_an_older_one_that_git_has_put_back() {
     let shop = Shop::embedded().await;
-    shop.start_in_shadow_mode();
+    shop.protect_in_shadow_mode();
     let older = [SETTINGS, "protected.yaml"].map(|name| (name, shop.folder.text(name)));
     let run = shop.start(&[]).await;
 
