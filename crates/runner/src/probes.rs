@@ -4,9 +4,10 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use idempotency_admin::Admin;
 use idempotency_settle::{Metrics, PROMETHEUS};
 use idempotency_store_service::{HealthSource, serve_probes};
@@ -17,20 +18,30 @@ use crate::network;
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
-/// The probe endpoints. They answer until the process ends.
+/// The probe endpoints. They answer until the process ends, or a [`Closing`] is dropped.
 #[derive(Clone)]
 pub struct Probes {
     pub address: SocketAddr,
     state: Arc<State>,
 }
 
+/// Frees the port when it is dropped, for another start in this process.
+pub struct Closing(pub Probes);
+
+struct Server {
+    abort: AbortHandle,
+    thread: JoinHandle<()>,
+}
+
 #[derive(Default)]
 struct State {
+    server: Mutex<Option<Server>>,
     /// The admin client, which is set when Envoy serves clients.
     admin: OnceLock<Admin>,
     settle: OnceLock<Arc<Metrics>>,
     /// The probes of a store service that is a process of its own.
     store_service: Mutex<Option<Admin>>,
+    awaits_login: AtomicBool,
     awaits_store: AtomicBool,
     lacks_jwks: AtomicBool,
     is_stopping: AtomicBool,
@@ -59,8 +70,15 @@ impl Probes {
             .enable_all()
             .build()?;
         let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
-        let served = serve_probes(listener, Arc::clone(&probes.state) as _);
-        std::thread::Builder::new().spawn(move || runtime.block_on(served))?;
+        let (served, abort) = abortable(serve_probes(listener, Arc::clone(&probes.state) as _));
+        let thread = std::thread::Builder::new().spawn(move || {
+            let _ = runtime.block_on(served);
+            runtime.shutdown_background();
+        })?;
+
+        if let Ok(mut server) = probes.state.server.lock() {
+            *server = Some(Server { abort, thread });
+        }
         Ok(probes)
     }
 
@@ -75,6 +93,10 @@ impl Probes {
 
     pub fn add_metrics(&self, settle: &Arc<Metrics>) {
         let _ = self.state.settle.set(Arc::clone(settle));
+    }
+
+    pub fn set_awaits_login(&self, awaits: bool) {
+        self.state.awaits_login.store(awaits, Ordering::Relaxed);
     }
 
     /// Makes `/readyz` fail until a store service that `follow_store_service` gets is ready.
@@ -106,6 +128,17 @@ impl Probes {
     }
 }
 
+impl Drop for Closing {
+    fn drop(&mut self) {
+        if let Ok(mut server) = self.0.state.server.lock()
+            && let Some(Server { abort, thread }) = server.take()
+        {
+            abort.abort();
+            let _ = thread.join();
+        }
+    }
+}
+
 impl HealthSource for State {
     /// Returns why `/readyz` fails, if it does. As in the store service, a later outage of the
     /// store or the issuer is no reason.
@@ -115,6 +148,9 @@ impl HealthSource for State {
         }
         if self.admin.get().is_none() {
             return Some("Envoy has not started yet");
+        }
+        if self.awaits_login.load(Ordering::Relaxed) {
+            return Some("the store has not accepted the password yet: the log says why");
         }
         if self.awaits_store.load(Ordering::Relaxed) {
             return Some("the store has not accepted a write yet: the log says why");

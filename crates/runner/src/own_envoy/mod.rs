@@ -10,6 +10,7 @@
 
 mod arguments;
 mod changes;
+mod login;
 mod modules;
 mod private_copy;
 mod store_service;
@@ -25,8 +26,10 @@ use std::time::Duration;
 use idempotency_admin::Admin;
 use idempotency_admin::drain::Report;
 use idempotency_manifest::File;
+use idempotency_records::store::Store;
 
 pub use self::changes::OnHangup;
+use self::login::{LoginCheck, Progress};
 use self::modules::Modules;
 use self::private_copy::PrivateCopy;
 use self::store_service::StoreService;
@@ -36,7 +39,7 @@ use crate::control::{Control, Outcome};
 use crate::error::Error;
 use crate::event::Event;
 use crate::journal::{Keeper, OwnConfiguration};
-use crate::probes::Probes;
+use crate::probes::{Closing, Probes};
 use crate::reload::PrivateFolder;
 use crate::signals::Signals;
 use crate::supervisor::{DrainOptions, Interruption, Kind, Phase, Step, Supervisor, TICK};
@@ -61,6 +64,9 @@ pub struct OwnEnvoy {
     pub on_hangup: OnHangup,
     /// What to note in the store. `None` if this machine has no way to it.
     pub note: Option<OwnConfiguration>,
+    /// The store that must not refuse the password, with the login that Envoy or its store service
+    /// has.
+    pub login: Option<Store>,
 }
 
 /// What the user should know. Envoy's own output is not among it.
@@ -70,6 +76,9 @@ pub enum Notice<'a> {
     Starting {
         envoy: &'a Path,
     },
+    /// Envoy may serve requests from here on.
+    Live,
+    /// It is ready.
     Started,
     Warning(&'a str),
     Reloaded {
@@ -93,6 +102,8 @@ struct Own<'a> {
     has_rejected_output: bool,
     store_service: Option<StoreService<'a>>,
     probes: Option<Probes>,
+    /// `None` once it has passed.
+    login: Option<LoginCheck>,
     drain: Option<DrainOptions>,
     keeper: Option<Keeper>,
     /// The output that Envoy runs.
@@ -129,6 +140,8 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     network::check_listeners_are_free(&options.listen_addresses)?;
 
     let probes = options.probes.map(Probes::start).transpose()?;
+    let _closing = probes.clone().map(Closing);
+    let login = LoginCheck::start(options.login.clone(), probes.clone());
 
     // From here on there is something to clean up, so a signal must not end the process.
     let signals = Signals::for_proxy();
@@ -187,6 +200,7 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
         has_rejected_output: false,
         store_service,
         probes: probes.clone(),
+        login: Some(login),
         drain: options.drain.clone(),
         keeper,
         output: options.output_bytes.clone(),
@@ -218,6 +232,23 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
     result
 }
 
+impl Own<'_> {
+    /// Says that it is ready once the login has passed, or why it isn't. Envoy must be live.
+    fn follow_login(&mut self) {
+        match self.login.as_ref().map(LoginCheck::poll) {
+            Some(Progress::Refused(warning)) => (self.notify)(Notice::Warning(&warning)),
+            Some(Progress::Passed) => {
+                self.login = None;
+                // Without an admin interface, nothing tells whether Envoy is live.
+                if self.options.drain.is_some() {
+                    (self.notify)(Notice::Started);
+                }
+            }
+            Some(Progress::Pending) | None => {}
+        }
+    }
+}
+
 impl Kind for Own<'_> {
     fn drain_options(&self) -> Option<DrainOptions> {
         self.drain.clone()
@@ -225,6 +256,7 @@ impl Kind for Own<'_> {
 
     fn start(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
         let Some(drain) = self.drain_options() else {
+            (self.notify)(Notice::Live);
             return Ok(());
         };
 
@@ -235,6 +267,7 @@ impl Kind for Own<'_> {
             }
         }
         self.has_started = true;
+        (self.notify)(Notice::Live);
 
         let is_loaded = |own: &Self| own.copy.as_ref().map_or(Some(true), PrivateCopy::is_loaded);
         if !supervisor.wait_for_envoy(self, is_loaded)? {
@@ -251,11 +284,12 @@ impl Kind for Own<'_> {
         if let Some((probes, admin)) = self.probes.as_ref().zip(admin.ok()) {
             probes.set_ready(admin, false);
         }
-        (self.notify)(Notice::Started);
+        self.follow_login();
         Ok(())
     }
 
     fn apply_changes(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
+        self.follow_login();
         self.follow_requests(supervisor)
     }
 

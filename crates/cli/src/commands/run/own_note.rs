@@ -1,8 +1,9 @@
-//! Decides in which store `run` notes the settings of the user's own Envoy.
+//! Decides in which store `run` notes the settings of the user's own Envoy, and tries the password.
 
 use std::path::Path;
 use std::time::Duration;
 
+use idempotency::config::Config;
 use idempotency_manifest::{File, Loaded};
 use idempotency_options::{Client, StoreArgs};
 use idempotency_records::store::Store;
@@ -32,6 +33,28 @@ pub fn for_output(
         &filter,
         max_request_time,
     ))
+}
+
+/// Returns the store with the login that payments depend on. `None` if no rule needs the store, or
+/// if only a store service on another machine logs in.
+pub fn login(
+    flags: &StoreArgs,
+    last: &LastOutput,
+    config: &Config,
+    starts_store_service: bool,
+) -> Option<Store> {
+    let is_direct = last.store()?.is_reached_directly();
+    if !(is_direct || starts_store_service) || config.active_rules().next().is_none() {
+        return None;
+    }
+
+    // `for_output` warns of an error.
+    let mut store = store(flags, last).ok()??;
+    if is_direct && let Store::Redis(redis) = &mut store {
+        // Envoy keeps the password with which it starts.
+        redis.access.password_file = None;
+    }
+    Some(store)
 }
 
 /// The flags and the variables may give a login, but only the output says where the records are.

@@ -1,8 +1,10 @@
 //! What `run` does alike with the section `envoy` and with flags.
 
+mod login;
 mod signals;
 mod start;
 mod stop;
+mod template;
 
 use std::process::Command;
 use std::time::Duration;
@@ -70,6 +72,20 @@ impl Kind {
         .await;
         run
     }
+}
+
+/// Replaces the section `envoy` with the section `run`, for the same addresses.
+fn switch_to_generated_envoy(shop: &Shop, store: &str) {
+    let settings = shop.folder.text("idempotency.yaml");
+    let (_, rules) = settings.split_once("rules:").unwrap();
+    let upstream = shop.service.addr();
+    let listen = shop.ingress.addr();
+
+    let run =
+        format!("run: {{ upstream: 'http://{upstream}', listen: '{listen}', store: '{store}' }}");
+    shop.folder
+        .0
+        .put("idempotency.yaml", &format!("{run}\nrules:{rules}"));
 }
 
 /// Runs a test for both kinds at once, because most of its time is waiting.

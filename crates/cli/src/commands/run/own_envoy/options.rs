@@ -40,8 +40,10 @@ pub fn build(
     let mut store_service = store_service(args, settings, last, token.clone())?;
     let drain = drain(args, last, drain_timeout(args, config), output)?;
     let probes = assign_admin_listen(args, drain.as_ref(), store_service.as_mut())?;
+    let login = own_note::login(&args.store, last, config, store_service.is_some());
 
     Ok(OwnEnvoy {
+        login,
         folder: absolute(&Path::new(".").join(&last.folder))?,
         output: absolute(&last.path)?,
         output_bytes: last.file.file.bytes.clone(),
