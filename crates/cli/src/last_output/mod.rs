@@ -13,7 +13,6 @@ pub mod token;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use idempotency_lint::check_filled_in;
 use idempotency_manifest::{File, Node};
 use idempotency_model::envoy::{Cluster, Listener};
 use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
@@ -159,18 +158,6 @@ impl LastOutput {
         self.notes
             .as_ref()
             .is_some_and(|notes| notes.calls_other_store_service)
-    }
-
-    /// Fails if it is still a template. The comments that accept a variable count in both of its
-    /// inputs too, because an output in JSON has none.
-    pub fn check_filled_in(&self, settings: &File) -> Result<(), Failure> {
-        let bootstrap = settings.plugin(None).ok().and_then(|plugin| {
-            let (bootstrap, _) = EnvoySection::paths_despite_errors(&plugin, &settings.name)?;
-            File::read(&bootstrap).ok()
-        });
-
-        let sources: Vec<&File> = [settings].into_iter().chain(&bootstrap).collect();
-        Ok(check_filled_in(&self.file.file, &sources)?)
     }
 
     /// The names of the inputs that are known to have changed since it was written.

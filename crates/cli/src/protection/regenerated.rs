@@ -24,20 +24,8 @@ impl Regenerated {
         self.files.last.is_some()
     }
 
-    pub fn is_output_new(&self) -> bool {
-        !self.files.has_output(&self.text)
-    }
-
     pub const fn is_module_new(&self) -> bool {
         self.files.is_module_new
-    }
-
-    pub fn output(&self) -> &Path {
-        &self.files.output
-    }
-
-    pub fn module(&self) -> &Path {
-        &self.files.module
     }
 
     /// Writes the module and the output.

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use idempotency_manifest::Loaded;
+use idempotency_lint::check_filled_in;
+use idempotency_manifest::{File, InputError, Loaded};
 
 use super::private_copy::load_filter;
 use super::validation::validate_output;
@@ -57,7 +58,15 @@ impl Own<'_> {
         supervisor: &mut Supervisor,
         output: &[u8],
     ) -> Result<Outcome, Interruption> {
-        let filter = match load_filter(&self.options.output_file(output)) {
+        let file = self.options.output_file(output);
+        // Standard input and a pipe can be read only once.
+        let settings = Some(&self.options.settings).filter(|path| path.is_file());
+        let settings = settings.and_then(|path| File::read(path).ok());
+        if let Err(InputError(why)) = check_filled_in(&file, &Vec::from_iter(&settings)) {
+            return Ok(Outcome::Rejected(why));
+        }
+
+        let filter = match load_filter(&file) {
             Ok(filter) => filter,
             Err(why) => return Ok(Outcome::Rejected(why)),
         };

@@ -48,6 +48,8 @@ use crate::{envoy, envoy_binary, network};
 pub struct OwnEnvoy {
     /// The folder of the settings, as an absolute path. Envoy and the store service work in it.
     pub folder: PathBuf,
+    /// The file of the settings, whose comments can accept a finding.
+    pub settings: PathBuf,
     /// The absolute path of the file that `protect` wrote last, and its content.
     pub output: PathBuf,
     pub output_bytes: Vec<u8>,
@@ -91,6 +93,8 @@ pub enum Notice<'a> {
     Waiting(&'a str, Duration),
     Drained(&'a Report),
     Stopped,
+    /// Envoy has ended because it has rejected a part of the output at its start.
+    RejectedAtStart,
 }
 
 /// What only this kind of `run` does while Envoy runs.
@@ -221,6 +225,7 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
         keeper.stop(result.is_ok() || own.has_started);
     }
     if own.has_rejected_output {
+        notify(Notice::RejectedAtStart);
         return Err(Error::interrupted(format!(
             "Envoy has rejected the filter or the routes of {}. Its own log says why",
             options.output.display()

@@ -1,6 +1,8 @@
 //! What `run` starts, and what it refuses to start.
 
+mod entry_point;
 mod private;
+mod remake;
 
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
@@ -42,7 +44,7 @@ async fn it_starts_the_last_output_unchanged_with_the_users_envoy_and_arguments(
 
     let log = stop(run).await;
     assert!(log.contains(&format!("starting {}", envoy.display())));
-    assert!(log.contains("has not applied your edits"), "{log}");
+    assert!(log.contains("protected.yaml stays as it is"), "{log}");
     assert!(log.contains("\nenvoy says starting main dispatch loop\n"));
     assert_eq!(shop.folder.text("protected.yaml"), output);
     // The store has the settings of the output, and not the edit.
@@ -100,6 +102,21 @@ async fn it_starts_no_store_service_that_envoy_finds_at_another_address() {
 
     shop.assert_refused(shop.command(&["--min-replicas=0"]), "starts none")
         .await;
+    let run = shop.start(&[]).await;
+
+    assert_eq!(child(&run, "serve-store"), None);
+    stop(run).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_broken_edit_it_still_leaves_the_store_service_to_another_program() {
+    let shop = Shop::behind_store_service(NO_REDIS).await;
+    let address = shop.store_service.addr();
+    let _store_service = TcpListener::bind(address).unwrap();
+    shop.set(&format!("seen_by_envoy: {{ address: '{address}' }}"));
+    shop.folder
+        .edit("idempotency.yaml", "mode: enforce", "mode: [");
+
     let run = shop.start(&[]).await;
 
     assert_eq!(child(&run, "serve-store"), None);

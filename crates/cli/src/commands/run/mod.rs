@@ -55,9 +55,10 @@ const RULE_OPTIONS: [&str; 7] = [
 ///
 /// If that file has the section `envoy`, the command starts your own Envoy with the file that
 /// `protect` wrote last, and also the store service if the store needs one. It drains Envoy at
-/// SIGTERM or Ctrl-C. It never changes or reloads that file, so restart the command after
-/// `protect`. --store-password-file then applies to the store service. So does --admin-listen, if
-/// Envoy's admin interface has a port from which you can read its metrics.
+/// SIGTERM or Ctrl-C. `protect` applies a change while Envoy runs. If you have edited your files
+/// since the last `protect`, a start or SIGHUP applies the edit too, unless it may be unsafe.
+/// --store-password-file applies to the store service. So does --admin-listen, if Envoy's admin
+/// interface has a port from which you can read its metrics.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,

@@ -37,33 +37,11 @@ pub fn refuse_options_of_generated_envoy(args: &Args, settings: &File) -> Result
     }
 }
 
-pub fn warn_of_files(settings: &File, last: &LastOutput, output: &Output) {
-    output.warn_of(edit_warning(settings, last));
+pub fn warn_of_mounts(settings: &File, last: &LastOutput, output: &Output) {
     for file in [Path::new(&settings.name), &last.path] {
         // systemd mounts a new copy at each start.
         if systemd::credential(file).is_none() {
             output.warn_of(mount_warning(file));
         }
     }
-}
-
-/// An output for the embedded store has no digests, so only its age tells.
-fn edit_warning(settings: &File, last: &LastOutput) -> Option<String> {
-    if last.store().is_some() {
-        return last.warning();
-    }
-
-    // A copy has the time of the unit's start.
-    if systemd::credential(&last.path).is_some() {
-        return None;
-    }
-
-    let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
-    (modified(settings.name.as_ref())? > modified(&last.path)?).then(|| {
-        format!(
-            "{} is newer than {}. If you have edited it, run `idempotency protect`, and restart this command",
-            settings.name,
-            last.path.display()
-        )
-    })
 }

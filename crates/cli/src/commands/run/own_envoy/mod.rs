@@ -4,12 +4,15 @@ mod checks;
 mod hangup;
 mod options;
 mod printer;
+mod remake;
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::time::Duration;
 
+use idempotency_lint::check_filled_in;
 use idempotency_manifest::{File, Loaded};
-use idempotency_runner::run_own_envoy;
+use idempotency_runner::{Notice, run_own_envoy};
 
 use self::printer::Printer;
 use super::Args;
@@ -82,13 +85,49 @@ pub fn run(
 ) -> Result<Exit, Failure> {
     checks::refuse_options_of_generated_envoy(args, settings)?;
     last.check_owner()?;
-    last.check_filled_in(settings)?;
+    checks::warn_of_mounts(settings, last, output);
 
-    let config = Loaded::new(&last.file.file, &last.file.plugin)?.config;
-    let options = options::build(args, settings, last, &config, output)?;
-    checks::warn_of_files(settings, last, output);
+    let has_started = Cell::new(false);
+    let start = |chosen| start(args, settings, chosen, &has_started, output);
+    let remade = remake::apply_edits(settings, last, &args.own_envoy.envoy_arguments, output);
 
-    let printer = Printer::new(last, &config, options::drain_timeout(args, &config), output);
-    run_own_envoy(&options, &|notice| printer.print(notice))?;
+    if let Some(remade) = &remade {
+        match start(&remade.output) {
+            // Envoy's check binds no port, and knows neither the flags nor the store service.
+            Err(failure) if !has_started.get() => remade.undo(failure, output)?,
+            result => return result,
+        }
+    }
+    start(last)
+}
+
+/// Runs Envoy with the `chosen` output until it has ended.
+fn start(
+    args: &Args,
+    settings: &File,
+    chosen: &LastOutput,
+    has_started: &Cell<bool>,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    check_filled_in(&chosen.file.file, &[settings])?;
+
+    let config = Loaded::new(&chosen.file.file, &chosen.file.plugin)?.config;
+    let options = options::build(args, settings, chosen, &config, output)?;
+    let printer = Printer::new(
+        chosen,
+        &config,
+        options::drain_timeout(args, &config),
+        output,
+    );
+
+    run_own_envoy(&options, &|notice| {
+        // A stop lets a starting Envoy become live.
+        if matches!(notice, Notice::Live | Notice::Stopping) {
+            has_started.set(true);
+        } else if matches!(notice, Notice::RejectedAtStart) {
+            has_started.set(false);
+        }
+        printer.print(notice);
+    })?;
     Ok(Exit::Ok)
 }

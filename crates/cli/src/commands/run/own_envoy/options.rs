@@ -44,6 +44,7 @@ pub fn build(
 
     Ok(OwnEnvoy {
         login,
+        settings: settings.name.clone().into(),
         folder: absolute(&Path::new(".").join(&last.folder))?,
         output: absolute(&last.path)?,
         output_bytes: last.file.file.bytes.clone(),
@@ -53,7 +54,7 @@ pub fn build(
         store_service,
         probes,
         drain,
-        on_hangup: hangup::handler(last.path.clone()),
+        on_hangup: hangup::handler(settings, last, &args.own_envoy.envoy_arguments, output),
         note: own_note::for_output(
             &args.store,
             settings,
@@ -140,7 +141,7 @@ fn assign_admin_listen(
 }
 
 /// The variable in which the filter looks for the store service's token, unless the user has set it.
-fn token_variable(config: &Config) -> Option<String> {
+pub fn token_variable(config: &Config) -> Option<String> {
     let name = config.redis()?.service.as_ref()?.token_env.clone();
     name.filter(|name| std::env::var_os(name).is_none_or(|token| token.is_empty()))
 }
