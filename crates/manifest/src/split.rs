@@ -15,6 +15,8 @@ pub const NAMESPACE: &str = "idempotency.run";
 pub const TABLE_NAME: &str = "name";
 /// The setting of the table's connection manager, which its routes have instead.
 pub const IDLE_TIMEOUT: &str = "stream_idle_timeout";
+/// Marks a table that has this field only because the default differs for RDS.
+pub const VALIDATE_CLUSTERS: &str = "validate_clusters";
 /// The notes of `protect`, which belong to the store's cluster.
 pub const NOTES: &str = "notes";
 /// Marks a route that is only there for the payments of an earlier output.
@@ -213,6 +215,9 @@ fn join_table(manager: &mut Node, mut table: Node) {
     match note(&table, TABLE_NAME).filter(|name| name.text() != Some("")) {
         Some(name) => table.set("name", name.clone()),
         None => table.remove("name"),
+    }
+    if note(&table, VALIDATE_CLUSTERS).is_some() {
+        table.remove(VALIDATE_CLUSTERS);
     }
     table.remove("@type");
     remove_notes(&mut table);

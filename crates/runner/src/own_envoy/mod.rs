@@ -177,7 +177,7 @@ pub fn run_own_envoy(options: &OwnEnvoy, notify: &dyn Fn(Notice<'_>)) -> Result<
         Err(why) => Err(why.clone()),
     };
     match &copy {
-        Ok(copy) => arguments = arguments::for_envoy(&copy.bootstrap(), &options.envoy_arguments)?,
+        Ok(copy) => arguments = copy.envoy_arguments()?,
         // A missing admin interface has a warning of its own.
         Err(_) if options.drain.is_none() => {}
         Err(why) => warn(&format!("each change will need a restart, because {why}")),

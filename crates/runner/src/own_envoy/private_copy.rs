@@ -1,13 +1,14 @@
 //! The split copy of the output that Envoy runs, and what a change of it takes.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
 use idempotency_admin::Admin;
 use idempotency_manifest::{File, Loaded};
 
-use super::OwnEnvoy;
+use super::{OwnEnvoy, arguments};
+use crate::error::Error;
 use crate::reload::{Counters, PrivateFolder, Update, Versions};
 use crate::split::{BOOTSTRAP, Change, Kind, Part, Split, Swap};
 use crate::stop_limit::stop_limit;
@@ -56,8 +57,9 @@ impl<'a> PrivateCopy<'a> {
         Ok(copy)
     }
 
-    pub fn bootstrap(&self) -> PathBuf {
-        self.folder.path(BOOTSTRAP)
+    /// The command line with which Envoy starts from this copy.
+    pub fn envoy_arguments(&self) -> Result<Vec<OsString>, Error> {
+        arguments::for_envoy(&self.folder.path(BOOTSTRAP), &self.split.envoy_arguments())
     }
 
     /// Whether Envoy has accepted each file at its start. It starts even if it has rejected one.

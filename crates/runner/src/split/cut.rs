@@ -7,7 +7,7 @@ use std::path::Path;
 use envoy_config::blocks::Pinning;
 use idempotency::config::{self, Config};
 use idempotency_manifest::split::{
-    ADDED_CLUSTERS, COPY_SEPARATOR, IDLE_TIMEOUT, NAMESPACE, NOTES, TABLE_NAME,
+    ADDED_CLUSTERS, COPY_SEPARATOR, IDLE_TIMEOUT, NAMESPACE, NOTES, TABLE_NAME, VALIDATE_CLUSTERS,
 };
 use idempotency_manifest::{Node, PROTECT_NOTES};
 use serde_json::{Value, json};
@@ -23,6 +23,7 @@ const OF_TABLE_ID: &str = "idempotency_table";
 const EXECUTION_LISTENER: &str = "idempotency_execute";
 const WITH_MATCHER: &str =
     "type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcher";
+const XDS_SOURCES: [&str; 4] = ["config_source", "eds_config", "rtds_config", "sds_config"];
 pub const NOTES_PATH: [&str; 3] = ["metadata", "filter_metadata", PROTECT_NOTES];
 
 #[derive(Clone)]
@@ -32,6 +33,8 @@ pub struct Cut {
     pub parts: Vec<Part>,
     /// The settings of the filter, which all listeners share but for the execution cluster.
     pub config: Config,
+    /// Whether Envoy gets secrets, endpoints or anything else by xDS, apart from our parts.
+    pub has_own_xds: bool,
     clusters: Vec<Value>,
 }
 
@@ -49,6 +52,7 @@ impl Cut {
             .ok_or("Envoy might read the file's YAML differently than this command does")?;
         let mut fixed = document.to_json();
         obstacles::check_bootstrap(&fixed, arguments)?;
+        let has_own_xds = XDS_SOURCES.iter().any(|name| json::has_below(&fixed, name));
 
         let resources = json::field_mut(&mut fixed, "static_resources")
             .ok_or("the file has no static_resources")?;
@@ -82,6 +86,7 @@ impl Cut {
             fixed,
             parts,
             config,
+            has_own_xds,
             clusters,
         })
     }
@@ -218,6 +223,11 @@ impl Cutter<'_> {
         let own_name = json::text(&table, "name").to_owned();
         note(&mut table, TABLE_NAME, own_name.into());
         json::set(&mut table, &["name"], name.as_str().into());
+
+        if json::field(&table, VALIDATE_CLUSTERS).is_none() {
+            json::set(&mut table, &[VALIDATE_CLUSTERS], true.into());
+            note(&mut table, VALIDATE_CLUSTERS, true.into());
+        }
 
         let kind = if is_execution {
             move_idle_timeout(manager, &mut table);

@@ -69,6 +69,23 @@ impl Split {
         })
     }
 
+    /// The user's arguments for Envoy, and those that the parts need.
+    ///
+    /// Envoy refuses an unknown field in its bootstrap, but by default ignores one in a part. The
+    /// flag against that would also apply to the user's own xDS resources.
+    pub fn envoy_arguments(&self) -> Vec<OsString> {
+        let mut arguments = self.arguments.clone();
+        let is_about_unknown_fields = |argument: &OsString| {
+            let argument = argument.to_string_lossy();
+            argument.starts_with("--") && argument.contains("-unknown-")
+        };
+
+        if !self.latest.has_own_xds && !arguments.iter().any(is_about_unknown_fields) {
+            arguments.push("--reject-unknown-dynamic-fields".into());
+        }
+        arguments
+    }
+
     pub fn change_to(&self, output: &[u8]) -> Change {
         let swap =
             Cut::new(output, &self.folder, &self.arguments).and_then(|new| change::plan(self, new));

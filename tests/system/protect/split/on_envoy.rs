@@ -9,8 +9,10 @@ use std::process::Command;
 use idempotency_manifest::{File, NodeAtPath};
 use idempotency_runner::split::{BOOTSTRAP, Part, Split};
 use serde_json::Value;
+use testkit::cli::command;
 use testkit::envoy::binary;
 use testkit::files::project;
+use testkit::manifests::edit;
 use testkit::scratch::Scratch;
 use testkit::{
     Client, FakeService, Port, Process, Protocol, Redis, Request, Response, START_PATIENCE, Tls,
@@ -228,7 +230,8 @@ async fn two_listeners_run_a_payment_once_and_the_commands_find_them_as_written(
 
     let _envoy = site.start("protected.yaml".as_ref()).await;
     let mut lost_stats = site.stats_names().await;
-    lost_stats.retain(|name| !stats_of_parts.contains(name));
+    // Envoy 1.36 gives the counters of a composite filter another prefix. Nothing reads them.
+    lost_stats.retain(|name| !stats_of_parts.contains(name) && !name.contains(".composite."));
     assert_eq!(lost_stats, BTreeSet::new());
 
     let of_output = site.reading().await;
@@ -305,4 +308,30 @@ async fn no_payment_passes_while_envoy_lacks_the_filter() {
 
     assert_eq!(site.ask(&payment("/payments", "one")).await.status, 500);
     assert_eq!(site.service.requests().len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_ends_with_a_route_that_envoy_would_refuse_in_the_output() {
+    for (from, to) in [
+        ("timeout: 9s", "timeout: 9s, host_rewrite_litteral: new"),
+        ("cluster: shop, timeout", "cluster: shoop, timeout"),
+    ] {
+        let site = Site::new().await;
+        let output = String::from_utf8(fresh_output(&site.folder)).unwrap();
+        site.folder
+            .0
+            .put("protected.yaml", &edit(&output, from, to));
+
+        let mut run = command(&["run"]);
+        run.current_dir(site.folder.0.path())
+            .env("ENVOY_PATH", binary());
+        let mut run = Process::start(run, site.private.put("run.log", ""));
+
+        let code = poll_until(START_PATIENCE, "run ends", async || run.exited()).await;
+        let said = run.output();
+        assert!(
+            !code.success() && said.contains("Envoy has rejected"),
+            "{said}"
+        );
+    }
 }
