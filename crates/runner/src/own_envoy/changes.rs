@@ -43,10 +43,13 @@ impl Own<'_> {
         let running = self.output.clone();
 
         match supervisor.in_background(self, move || on_hangup(&running))? {
-            Ok(output) => match self.apply(supervisor, &output)? {
-                Outcome::Unchanged => (self.notify)(Notice::Unchanged),
-                outcome => self.warn_of(&outcome),
-            },
+            Ok(output) => {
+                let outcome = self.apply(supervisor, &output)?;
+                if outcome == Outcome::Unchanged {
+                    (self.notify)(Notice::Unchanged);
+                }
+                self.warn_of(&outcome);
+            }
             Err(warning) => (self.notify)(Notice::Warning(&warning)),
         }
         Ok(())

@@ -350,6 +350,30 @@ async fn no_drain_lets_a_change_through() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stop_waits_as_long_as_the_reloaded_rules_let_a_payment_run() {
+    let shop = Shop::embedded().await;
+    let barrier = shop.service.hold("/payments");
+    let mut run = shop.start(&[]).await;
+    let longer = format!("{ENFORCE}\n  execute_timeout: 200s");
+    shop.folder.edit(SETTINGS, ENFORCE, &longer);
+    shop.folder.run("protect").expect(0, LIVE);
+    let pending = shop.begin_payment("held").await;
+    shop.service.wait_executions_of("held", 1, PATIENCE).await;
+
+    run.terminate();
+    wait_for_output(&run, "waiting up to ").await;
+    let log = run.output();
+    let (_, rest) = log.split_once("waiting up to ").unwrap();
+    let seconds: u64 = rest.split(' ').next().unwrap().parse().unwrap();
+    assert!(seconds > 150, "{log}");
+
+    barrier.open();
+    assert!(pending.finish().await.unwrap().ran());
+    assert_eq!(run.exit_code().await, Some(0), "{}", run.output());
+    assert_eq!(shop.service.executions_of("held"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stop_does_not_wait_for_a_validation() {
     let shop = Shop::embedded().await;
     let run = shop.start_with_script(STUCK_ENVOY).await;

@@ -66,7 +66,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    fn mode(&self) -> &'static str {
+    const fn mode(&self) -> &'static str {
         if self.is_enforcing.get() {
             "the filter enforces its rules"
         } else {
