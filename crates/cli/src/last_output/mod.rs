@@ -215,7 +215,7 @@ impl LastOutput {
 /// Returns the output that the settings have `named`. If an edit has changed or broken that name,
 /// it searches for their output.
 fn locate(settings: &File, named: Option<PathBuf>) -> Result<Option<PathBuf>, Failure> {
-    let is_output = |path: &Path| has_content(path) && ConfigFile::read(path, None).is_ok();
+    let is_output = |path: &Path| has_content(path) && is_output_of(settings, path);
     if named.as_deref().is_some_and(is_output) {
         return Ok(named);
     }
@@ -225,7 +225,7 @@ fn locate(settings: &File, named: Option<PathBuf>) -> Result<Option<PathBuf>, Fa
     }
 
     match named {
-        // The reader says what is wrong with it.
+        // The caller says what is wrong with it.
         Some(path) if has_content(&path) => Ok(Some(path)),
         Some(path) => Err(Failure::usage(format!(
             "{} is missing or empty. This command reads the file that Envoy loads, so run `idempotency protect` first",
@@ -233,6 +233,16 @@ fn locate(settings: &File, named: Option<PathBuf>) -> Result<Option<PathBuf>, Fa
         ))),
         None => Ok(None),
     }
+}
+
+/// Whether `path` has the filter, and no other settings have written it.
+fn is_output_of(settings: &File, path: &Path) -> bool {
+    let output = ConfigFile::read(path, None).map_err(Failure::from);
+
+    output.and_then(LastOutput::from_file).is_ok_and(|output| {
+        let notes = output.notes.as_ref();
+        SharedOutput::find(settings.name.as_ref(), &output.file.file, notes).is_none()
+    })
 }
 
 /// The name of the user's bootstrap, if it has changed. It may be absent: the commands don't need

@@ -82,6 +82,16 @@ impl Shop {
         self.protect();
     }
 
+    /// Makes `envoy.yaml` a template, in which only a caller with `${API_KEY}` gets 204 for `/report`.
+    fn add_route_for_api_key(&self) {
+        let routes = "routes:
+              - match:
+                  prefix: /report
+                  headers: [ { name: x-api-key, string_match: { exact: '${API_KEY}' } } ]
+                direct_response: { status: 204 }";
+        self.folder.edit("envoy.yaml", "routes:", routes);
+    }
+
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = command(&[&["run"], arguments].concat());
         command

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
 use envoy_config::starter::{Memory, Preamble};
-use idempotency_lint::Code;
+use idempotency_lint::{Code, check_filled_in};
 use idempotency_manifest::File;
 use idempotency_options::{
     Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
@@ -127,7 +127,11 @@ fn options(
     };
     let config_path = settings.as_ref().map(|file| PathBuf::from(&file.name));
     let file = match settings {
-        Some(file) => ConfigFile::parse(file, None)?,
+        Some(file) => {
+            // Otherwise a variable under `run` would fail as a wrong address.
+            check_filled_in(&file, &[])?;
+            ConfigFile::parse(file, None)?
+        }
         None => {
             given = given.with_generated_defaults();
             generated_configuration(args)?

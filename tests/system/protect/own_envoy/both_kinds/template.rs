@@ -6,13 +6,6 @@ use super::{KINDS, Kind, switch_to_generated_envoy};
 use crate::protect::own_envoy::{Shop, stop};
 
 const SETTINGS: &str = "idempotency.yaml";
-const SEARCH: &str = "              # Searches are POSTs";
-/// A route that only a caller with the key gets.
-const WITH_KEY: &str = "              - match:
-                  prefix: /report
-                  headers: [ { name: x-api-key, string_match: { exact: '${API_KEY}' } } ]
-                direct_response: { status: 204 }
-              # Searches are POSTs";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_variable_that_nothing_has_filled_in_is_refused_until_a_comment_accepts_it() {
@@ -22,7 +15,7 @@ async fn a_variable_that_nothing_has_filled_in_is_refused_until_a_comment_accept
         let folder = &shop.folder;
         match kind {
             Kind::OwnEnvoy => {
-                folder.edit("envoy.yaml", SEARCH, WITH_KEY);
+                shop.add_route_for_api_key();
                 shop.protect();
             }
             Kind::Flags => {

@@ -7,13 +7,6 @@ use testkit::{Redis, Request};
 use crate::protect::own_envoy::{Shop, payment, ready, stop};
 
 const SETTINGS: &str = "idempotency.yaml";
-const SEARCH: &str = "              # Searches are POSTs";
-/// A route that only a caller with the key gets.
-const WITH_KEY: &str = "              - match:
-                  prefix: /report
-                  headers: [ { name: x-api-key, string_match: { exact: '${API_KEY}' } } ]
-                direct_response: { status: 204 }
-              # Searches are POSTs";
 const FILL_IN: &str = r#"set -eu
 template=$(<envoy.template.yaml)
 (umask 077; printf '%s\n' "${template//'${API_KEY}'/"$API_KEY"}" > "$PRIVATE/envoy.yaml")
@@ -26,7 +19,7 @@ async fn behind_an_entry_point_the_secret_applies_and_stays_out_of_the_folder() 
     let folder = &shop.folder;
     let private = tempfile::tempdir().unwrap();
 
-    folder.edit("envoy.yaml", SEARCH, WITH_KEY);
+    shop.add_route_for_api_key();
     folder
         .0
         .put("envoy.template.yaml", &folder.text("envoy.yaml"));

@@ -88,6 +88,15 @@ async fn after_a_doubtful_or_broken_edit_it_starts_the_last_output_and_says_why(
     let shop = Shop::on_redis(&url).await;
     let output = shop.folder.text("protected.yaml");
 
+    let staging = shop
+        .folder
+        .text(SETTINGS)
+        .replace("envoy:\n", "envoy:\n  output: staged.yaml\n");
+    shop.folder.0.put("staging.yaml", &staging);
+    shop.folder
+        .run("protect --offline staging.yaml")
+        .expect(0, "wrote");
+
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = format!("port_value: {} }}", shop.ingress.number());
     let taken_port = format!("port_value: {} }}", taken.local_addr().unwrap().port());
@@ -99,6 +108,7 @@ async fn after_a_doubtful_or_broken_edit_it_starts_the_last_output_and_says_why(
         (SETTINGS, "envoy:\n", "envoi:\n", "has no section `envoy`"),
         (SETTINGS, "envoy:\n", "envoy:\n  output: other.yaml\n", "no earlier output"),
         (SETTINGS, "envoy:\n", "envoy:\n  output: envoy.yaml\n", "it would replace envoy.yaml"),
+        (SETTINGS, "envoy:\n", "envoy:\n  output: staged.yaml\n", "wrote that file from staging.yaml"),
         (SETTINGS, "envoy:\n", "envoy:\n  module: missing/new.wasm\n", "no file can be created"),
         (ENVOY, "  clusters:", "  clusters: [", "neither JSON nor YAML"),
         (ENVOY, "num_retries: 2 }\n          http", "num_retries: 2 }\n                  hedge_policy: ${HEDGING}\n          http", "[unread-value]"),
