@@ -13,9 +13,10 @@ pub mod token;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::{File, Node};
+use idempotency_manifest::{File, Node, Plugin};
 use idempotency_model::envoy::{Cluster, Listener};
 use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
+use serde_json::Value;
 
 use self::notes::Notes;
 use self::ownership::SharedOutput;
@@ -62,7 +63,9 @@ impl LastOutput {
     /// Reads the output of `settings`. `None` if they are not for `protect`. Errors in them don't
     /// matter: they are edits that nobody has applied.
     pub fn read_for(settings: &File) -> Result<Option<Self>, Failure> {
-        let plugin = settings.plugin(None).ok();
+        // Broken JSON passes as a plugin, for the filter's loader to report.
+        let is_parsed = |plugin: &Plugin| serde_json::from_slice::<Value>(&plugin.json).is_ok();
+        let plugin = settings.plugin(None).ok().filter(is_parsed);
         let paths = plugin
             .as_ref()
             .and_then(|plugin| EnvoySection::paths_despite_errors(plugin, &settings.name));

@@ -105,6 +105,7 @@ async fn after_a_doubtful_or_broken_edit_it_starts_the_last_output_and_says_why(
     let edits = [
         (SETTINGS, "scope: shared", OTHER_SCOPE, "[changed-scope]"),
         (SETTINGS, url.as_str(), "postgres://shop@127.0.0.1:1/payments", "[changed-store]"),
+        (SETTINGS, "envoy:\n", "{\"envoy\":\n", KEPT),
         (SETTINGS, "envoy:\n", "envoi:\n", "has no section `envoy`"),
         (SETTINGS, "envoy:\n", "envoy:\n  output: other.yaml\n", "no earlier output"),
         (SETTINGS, "envoy:\n", "envoy:\n  output: envoy.yaml\n", "it would replace envoy.yaml"),
