@@ -60,7 +60,8 @@ pub fn items<'v>(message: &'v Value, name: &str) -> Vec<&'v Value> {
     fn flat(value: &Value) -> Vec<&Value> {
         match value {
             Value::Array(list) => list.iter().flat_map(flat).collect(),
-            item => Vec::from_iter(Some(item).filter(|item| !item.is_null())),
+            Value::Null => Vec::new(),
+            Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => vec![value],
         }
     }
 

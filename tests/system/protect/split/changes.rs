@@ -65,7 +65,7 @@ fn the_outputs_of_the_samples_can_be_split_and_equal_themselves() {
 
     for path in shops.iter().map(String::as_str).chain(others) {
         let folder = Folder::new(&[POSTGRES]);
-        folder.0.put(ENVOY, &read(&project(path)));
+        folder.0.put(ENVOY, &read(project(path)));
         let output = fresh_output(&folder);
 
         let split = Split::new(&output, Path::new(PRIVATE), &[]);
