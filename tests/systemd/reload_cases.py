@@ -8,7 +8,13 @@ from guide import GENERATED, RUN, SETTINGS, UMASK, protect_and_restart
 from load import await_new_order, expect_all_paid_once, steady_orders
 from machine import Machine
 from payments import await_service, expect_one_run, new_key, pay, running_payments
-from unit_cases import add_rule, children_of_run, expect_covered, expect_recovery, expect_uncovered
+from unit_cases import (
+    add_rule,
+    children_of_run,
+    expect_covered,
+    expect_recovery,
+    expect_uncovered,
+)
 
 FOLDER = os.path.dirname(SETTINGS)
 GENERATED_SETTINGS = "/etc/idempotency/idempotency.yaml"
