@@ -13,6 +13,7 @@ use idempotency_options::{EnvoySection, Store};
 use idempotency_runner::{DrainOptions, OwnEnvoy, StoreServiceOptions, stop_limit};
 
 use super::hangup;
+use super::remake::token_variable;
 use crate::commands::run::{Args, own_note};
 use crate::exit::Failure;
 use crate::last_output::LastOutput;
@@ -138,12 +139,6 @@ fn assign_admin_listen(
              `admin: unix:admin.sock` under `envoy`, and run `idempotency protect`",
         )),
     }
-}
-
-/// The variable in which the filter looks for the store service's token, unless the user has set it.
-pub fn token_variable(config: &Config) -> Option<String> {
-    let name = config.redis()?.service.as_ref()?.token_env.clone();
-    name.filter(|name| std::env::var_os(name).is_none_or(|token| token.is_empty()))
 }
 
 /// Whether `seen_by_envoy.address` is set. An output of 0.11.0 or earlier shows that only if it

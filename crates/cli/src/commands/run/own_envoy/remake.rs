@@ -8,13 +8,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use idempotency::config::Config;
 use idempotency_lint::check_filled_in;
 use idempotency_manifest::{File, Loaded};
 use idempotency_options::EnvoySection;
 use idempotency_runner::validate_output;
 use regex_lite::{Captures, Regex};
 
-use super::options::token_variable;
 use crate::exit::Failure;
 use crate::last_output::notes::has_same_content;
 use crate::last_output::{LastOutput, systemd};
@@ -166,6 +166,12 @@ fn validate(
     let settings_folder = Path::new(".").join(&new.folder);
     validate_output(&copy, &settings_folder, envoy_arguments, &environment)
         .map_err(|why| Failure::usage(format!("Envoy rejects the new output: {why}")))
+}
+
+/// The variable in which the filter looks for the store service's token, unless the user has set it.
+pub fn token_variable(config: &Config) -> Option<String> {
+    let name = config.redis()?.service.as_ref()?.token_env.clone();
+    name.filter(|name| std::env::var_os(name).is_none_or(|token| token.is_empty()))
 }
 
 /// `None` if it has errors.
