@@ -34,8 +34,12 @@ pub enum Outcome {
     NeedsRestart(String),
     /// Envoy serves with its earlier configuration.
     Rejected(String),
+    /// As after a rejection, but `run` has found the fault before Envoy saw it.
+    Invalid(String),
     Starting,
     Stopping,
+    /// Another command drains Envoy, and `run` goes on.
+    Draining,
     /// The socket is closed to this user.
     Denied,
     /// Nobody knows which configuration Envoy has.

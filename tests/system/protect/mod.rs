@@ -13,6 +13,7 @@ mod growth;
 mod hidden_values;
 mod lifetimes;
 mod lost_edits;
+mod off_switch;
 mod operators;
 mod own_envoy;
 mod pause;

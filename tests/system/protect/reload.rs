@@ -61,7 +61,19 @@ fn each_answer_has_its_exit_code_its_text_and_its_json() {
         (Outcome::Applied, 0, "applied", "the change is live"),
         (Outcome::Unchanged, 0, "unchanged", "already has"),
         (Outcome::NeedsRestart(why()), 0, "needs_restart", restart),
-        (Outcome::Stopping, 0, "refused", "isn't live yet"),
+        (Outcome::Stopping, 0, "refused", "next: the next start"),
+        (
+            Outcome::Draining,
+            0,
+            "refused",
+            "being drained\nnext: restart",
+        ),
+        (
+            Outcome::Invalid(why()),
+            exit::USAGE,
+            "rejected",
+            "run` refuses",
+        ),
         (Outcome::Rejected(why()), exit::USAGE, "rejected", "rejects"),
         (
             Outcome::Failed(why()),

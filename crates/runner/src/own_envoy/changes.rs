@@ -13,7 +13,7 @@ use super::private_copy::load_filter;
 use super::validation::validate_output;
 use super::{Notice, Own};
 use crate::control::{Control, Outcome};
-use crate::reload::{self, Failure};
+use crate::reload::{self, Failure, PrivateFolder};
 use crate::split::{Change, Swap};
 use crate::stop_limit::stop_limit;
 use crate::supervisor::{Interruption, Supervisor};
@@ -66,12 +66,12 @@ impl Own<'_> {
         let settings = Some(&self.options.settings).filter(|path| path.is_file());
         let settings = settings.and_then(|path| File::read(path).ok());
         if let Err(InputError(why)) = check_filled_in(&file, &Vec::from_iter(&settings)) {
-            return Ok(Outcome::Rejected(why));
+            return Ok(Outcome::Invalid(why));
         }
 
         let filter = match load_filter(&file) {
             Ok(filter) => filter,
-            Err(why) => return Ok(Outcome::Rejected(why)),
+            Err(why) => return Ok(Outcome::Invalid(why)),
         };
 
         let swap = match self.change_to(output) {
@@ -84,8 +84,8 @@ impl Own<'_> {
         };
 
         // Also before a restart, which would fail with such an output.
-        if let Err(why) = self.validate(supervisor, output)? {
-            return Ok(Outcome::Rejected(why));
+        if let Err(outcome) = self.validate(supervisor, output)? {
+            return Ok(outcome);
         }
 
         // The module's file may have been replaced during the validation.
@@ -112,18 +112,25 @@ impl Own<'_> {
         &mut self,
         supervisor: &mut Supervisor,
         output: &[u8],
-    ) -> Result<Result<(), String>, Interruption> {
+    ) -> Result<Result<(), Outcome>, Interruption> {
         // Without a folder there is no copy, so nothing is applied.
-        let Some(folder) = self.folder else {
+        if self.folder.is_none() {
             return Ok(Ok(()));
-        };
+        }
 
         // Envoy chooses its parser by the extension.
         let extension = self.options.output.extension().unwrap_or_default();
         let name = format!("candidate.{}", extension.display());
-        if let Err(error) = folder.write(&name, output) {
-            return Ok(Err(error.message));
-        }
+        // The folder of the copy may be gone, and the restart for that needs a valid output too.
+        let written =
+            PrivateFolder::create().and_then(|folder| folder.write(&name, output).map(|()| folder));
+        let folder = match written {
+            Ok(folder) => folder,
+            Err(error) => {
+                let why = format!("`idempotency run` {}", error.message);
+                return Ok(Err(Outcome::NeedsRestart(why)));
+            }
+        };
 
         let file = folder.path(&name);
         let working_folder = self.options.folder.clone();
@@ -131,6 +138,7 @@ impl Own<'_> {
         let environment = self.options.envoy_environment.clone();
         supervisor.in_background(self, move || {
             validate_output(&file, &working_folder, &arguments, &environment)
+                .map_err(Outcome::Rejected)
         })
     }
 
@@ -165,10 +173,17 @@ impl Own<'_> {
         Ok(match result? {
             Ok(()) => {
                 self.follow_output(output);
-                (self.notify)(Notice::Reloaded { is_enforcing });
+                let drain_timeout = self
+                    .drain
+                    .as_ref()
+                    .map_or(Duration::ZERO, |drain| drain.timeout);
+                (self.notify)(Notice::Reloaded {
+                    is_enforcing,
+                    drain_timeout,
+                });
                 Outcome::Applied
             }
-            Err(Failure::Draining) => Outcome::Stopping,
+            Err(Failure::Draining) => Outcome::Draining,
             Err(Failure::Rejected(why)) => Outcome::Rejected(why),
             Err(Failure::Impossible(why)) => Outcome::NeedsRestart(why),
             Err(Failure::Unknown(why)) => {
@@ -222,16 +237,19 @@ impl Own<'_> {
 
     fn warn_of(&self, outcome: &Outcome) {
         let warning = match outcome {
-            Outcome::Applied | Outcome::Unchanged | Outcome::Starting | Outcome::Denied => return,
+            Outcome::Applied | Outcome::Unchanged | Outcome::Starting | Outcome::Stopping | Outcome::Denied => return,
             Outcome::NeedsRestart(why) => {
                 format!("the change isn't live yet, because {why}\n  -> restart this command")
             }
-            Outcome::Stopping => {
+            Outcome::Draining => {
                 "the change isn't live yet, because Envoy is being drained\n  -> restart this command"
                     .to_owned()
             }
             Outcome::Rejected(why) => format!(
                 "Envoy rejects the change, and keeps serving with its earlier configuration: {why}"
+            ),
+            Outcome::Invalid(why) => format!(
+                "this command refuses the change, and Envoy keeps serving with its earlier configuration: {why}"
             ),
             Outcome::Failed(why) => {
                 format!("can't tell whether Envoy has the change: {why}\n  -> restart this command")

@@ -85,6 +85,8 @@ pub enum Notice<'a> {
     Warning(&'a str),
     Reloaded {
         is_enforcing: bool,
+        /// How long a stop waits from here on.
+        drain_timeout: Duration,
     },
     /// `SIGHUP` has found nothing to apply.
     Unchanged,

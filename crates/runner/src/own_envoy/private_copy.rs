@@ -72,7 +72,16 @@ impl<'a> PrivateCopy<'a> {
     }
 
     pub fn change_to(&self, output: &[u8]) -> Change {
-        self.split.change_to(output)
+        let change = self.split.change_to(output);
+
+        // Envoy wouldn't watch a new folder of that name.
+        if matches!(change, Change::Swap(_)) && !self.folder.root().is_dir() {
+            return Change::Restart(format!(
+                "the folder {}, through which Envoy gets changes, is gone",
+                self.folder.root().display()
+            ));
+        }
+        change
     }
 
     /// Renders the texts that give Envoy these `parts`, and those that undo them.

@@ -10,13 +10,14 @@ use serde_json::{Value, json};
 
 use super::cut::{Cut, NOTES_PATH, is_execution_listener, is_the_filter};
 use super::part::{Kind, Part};
-use super::{Split, Swap, earlier_routes, json};
+use super::{Split, Swap, breakers, earlier_routes, json, off};
 
 const OTHER_STORE: &str = "the store has changed";
 const MATCHERS_PATH: [&str; 4] = ["typed_config", "xds_matcher", "matcher_list", "matchers"];
 
 pub fn plan(running: &Split, new: Cut) -> Result<Swap, String> {
     let old = &running.latest;
+    let new = off::with_filter_of(running, &new).unwrap_or(new);
     let deployment = &Deployment::without_overrides();
     let [before, after] = [old, &new].map(|cut| Version {
         config: &cut.config,
@@ -29,6 +30,7 @@ pub fn plan(running: &Split, new: Cut) -> Result<Swap, String> {
     if vm(old) != vm(&new) {
         return Err("the module, or a variable that Envoy passes to it, has changed".to_owned());
     }
+    check_execution_listener(old, &new)?;
     let added = added_clusters(&running.clusters, &new)?;
     check_bootstrap(&old.fixed, &new.fixed)?;
 
@@ -112,6 +114,23 @@ fn vm(cut: &Cut) -> Option<&Value> {
     cut.parts.iter().find_map(Part::vm)
 }
 
+fn check_execution_listener(old: &Cut, new: &Cut) -> Result<(), String> {
+    let why = match (old.has_execution_listener(), new.has_execution_listener()) {
+        (false, true) => {
+            "Envoy was started without an active detached rule, so it lacks the listener for detached requests"
+        }
+        (true, false) if new.config.active_rules().next().is_none() => {
+            "the filter is switched off together with a change of your Envoy's file or of the section `envoy`"
+        }
+        (true, false) => {
+            "no detached rule is left, which removes the listener for detached requests"
+        }
+        (true, true) | (false, false) => return Ok(()),
+    };
+
+    Err(why.to_owned())
+}
+
 /// Envoy replaces a cluster that has changed. That resets the gauges by which `restart-service`
 /// knows of running payments.
 fn added_clusters(
@@ -132,6 +151,11 @@ fn added_clusters(
         match clusters.remove(name) {
             Some(cluster) if cluster == *old => {}
             _ if json::at(old, &NOTES_PATH).is_some() => return Err(OTHER_STORE.to_owned()),
+            Some(cluster) if breakers::are_otherwise_equal(old, &cluster) => {
+                return Err(format!(
+                    "the cluster {name} gets or loses the circuit breaker for detached requests"
+                ));
+            }
             Some(_) => return Err(format!("the cluster {name} has changed")),
             None if may_name_any => {
                 return Err(format!(

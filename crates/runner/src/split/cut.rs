@@ -13,7 +13,7 @@ use idempotency_manifest::{Node, PROTECT_NOTES};
 use serde_json::{Value, json};
 
 use super::part::{Kind, Part};
-use super::{json, obstacles};
+use super::{breakers, json, obstacles};
 
 /// The name of the filter, with which those of its helpers begin.
 const OURS: &str = "idempotency";
@@ -53,6 +53,9 @@ impl Cut {
         let mut fixed = document.to_json();
         obstacles::check_bootstrap(&fixed, arguments)?;
         let has_own_xds = XDS_SOURCES.iter().any(|name| json::has_below(&fixed, name));
+        let has_own_routes = ["rds", "vhds", "scoped_routes"]
+            .iter()
+            .any(|name| json::has_below(&fixed, name));
 
         let resources = json::field_mut(&mut fixed, "static_resources")
             .ok_or("the file has no static_resources")?;
@@ -76,6 +79,9 @@ impl Cut {
         parts.sort_by_key(|part| part.kind);
         move_notes(&mut clusters, &mut parts);
         obstacles::check_parts(&document, &parts)?;
+        if !has_own_routes {
+            breakers::reserve(&mut clusters, &fixed, &parts);
+        }
 
         let settings = parts.iter().filter(|part| is_the_filter(part));
         let config = settings
@@ -97,6 +103,22 @@ impl Cut {
 
         json::set(&mut bootstrap, &["static_resources", "clusters"], clusters);
         bootstrap
+    }
+
+    /// The notes of `protect`.
+    pub fn notes(&self) -> Option<&Value> {
+        json::at(&self.parts.last()?.value, &note_path(NOTES))
+    }
+
+    pub fn set_notes(&mut self, notes: Value) {
+        if let Some(last) = self.parts.last_mut() {
+            note(&mut last.value, NOTES, notes);
+        }
+    }
+
+    pub fn has_execution_listener(&self) -> bool {
+        let mut parts = self.parts.iter();
+        parts.any(|part| part.kind == Kind::ExecutionRoutes)
     }
 
     pub fn clusters_by_name(&self) -> BTreeMap<String, Value> {

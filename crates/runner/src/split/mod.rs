@@ -4,11 +4,13 @@
 //! the route tables by RDS, and the clusters that a reload adds by CDS. Nothing here touches a
 //! file. [`idempotency_manifest::split`] undoes the split for those who read Envoy's dump.
 
+mod breakers;
 mod change;
 mod cut;
 mod earlier_routes;
 mod json;
 mod obstacles;
+mod off;
 mod part;
 
 use std::collections::BTreeMap;

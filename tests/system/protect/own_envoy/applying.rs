@@ -97,11 +97,29 @@ async fn protect_waits_for_a_run_that_starts_after_a_crash_and_is_refused_during
         folder.edit("envoy.yaml", "prefix: /find", "prefix: /look");
         folder
             .run("protect")
-            .expect(0, "isn't live yet, because Envoy is being drained");
+            .expect(0, "is stopping\nnext: the next start");
         barrier.open();
     });
 
     assert!(response.ran(), "{response:?}");
     assert_eq!(run.exit_code().await, Some(0), "{}", run.output());
     assert_eq!(shop.service.executions_of("held"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unfilled_variable_is_refused_by_run_and_not_by_envoy() {
+    let shop = Shop::new("embedded", false).await;
+    let run = shop.start(&[]).await;
+    let output = shop.folder.text("protected.yaml");
+
+    shop.add_route_for_api_key();
+    shop.folder
+        .run("protect")
+        .expect(2, "`idempotency run` refuses the change")
+        .expect(2, "API_KEY");
+
+    assert_eq!(shop.folder.text("protected.yaml"), output);
+    assert_eq!(runs_of_retried(&shop, "after").await, 1);
+    let log = stop(run).await;
+    assert!(!log.contains("Envoy rejects"), "{log}");
 }

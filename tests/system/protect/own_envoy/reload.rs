@@ -1,6 +1,7 @@
 //! `protect` and SIGHUP give the running Envoy a change, or leave it as it is.
 
 mod private_copy;
+mod rules;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -357,6 +358,14 @@ async fn a_stop_waits_as_long_as_the_reloaded_rules_let_a_payment_run() {
     let longer = format!("{ENFORCE}\n  execute_timeout: 200s");
     shop.folder.edit(SETTINGS, ENFORCE, &longer);
     shop.folder.run("protect").expect(0, LIVE);
+    let log = run.output();
+    let limits = log
+        .lines()
+        .filter_map(|line| line.split_once("A stop waits up to "));
+    let [(_, first), (event, raised)] = Vec::from_iter(limits)[..] else {
+        panic!("{log}");
+    };
+    assert!(event.starts_with("reloaded") && raised != first, "{log}");
     let pending = shop.begin_payment("held").await;
     shop.service.wait_executions_of("held", 1, PATIENCE).await;
 

@@ -162,6 +162,47 @@ fn a_change_that_needs_a_restart_has_its_reason() {
 }
 
 #[test]
+fn the_off_switch_hides_no_other_change_and_a_start_with_it_has_no_way_back() {
+    let (folder, running) = started();
+    let reason = |running: &Split| match running.change_to(&fresh_output(&folder)) {
+        Change::Restart(why) => why,
+        Change::None | Change::Swap(_) => String::new(),
+    };
+    folder.edit(SETTINGS, "mode: enforce", "mode: 'off'");
+    let settings = folder.text(SETTINGS);
+    let started_off = split(&folder, Path::new(PRIVATE));
+
+    for (file, from, to) in [
+        (ENVOY, "prefix: /search", "prefix: /find"),
+        (SETTINGS, "admin: 127.0.0.1:1", "admin: 127.0.0.1:2"),
+        (SETTINGS, "1/payments", "1/orders"),
+        (SETTINGS, "envoy:\n", "envoy:\n  module: other.wasm\n"),
+    ] {
+        folder.edit(file, from, to);
+        assert_ne!(reason(&running), "", "{to}");
+        folder.0.put(ENVOY, SHOP);
+        folder.0.put(SETTINGS, &settings);
+    }
+
+    folder.edit(SETTINGS, "mode: 'off'", "mode: enforce");
+    assert!(reason(&started_off).contains("started without an active detached rule"));
+}
+
+#[test]
+fn a_route_of_high_priority_keeps_the_default_breaker() {
+    let (folder, running) = started();
+    let high = "cluster: shop\n                  priority: HIGH";
+    folder.edit(ENVOY, "cluster: shop", high);
+
+    let output = fresh_output(&folder);
+
+    let change = running.change_to(&output);
+    assert!(matches!(change, Change::Restart(why) if why.contains("circuit breaker")));
+    let restarted = Split::new(&output, Path::new(PRIVATE), &[]).unwrap();
+    assert!(!restarted.bootstrap.contains("track_remaining"));
+}
+
+#[test]
 fn less_coverage_needs_a_restart_only_together_with_other_routes() {
     let (folder, running) = started();
 

@@ -13,7 +13,7 @@ const ENVOY: &str = "envoy.yaml";
 const SETTINGS: &str = "idempotency.yaml";
 
 /// A cluster, as an item of `clusters`.
-fn cluster(name: &str, port: u16) -> String {
+pub(super) fn cluster(name: &str, port: u16) -> String {
     let address = format!("{{ socket_address: {{ address: 127.0.0.1, port_value: {port} }} }}");
     let endpoints = format!("[{{ lb_endpoints: [{{ endpoint: {{ address: {address} }} }}] }}]");
 

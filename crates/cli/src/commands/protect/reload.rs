@@ -37,20 +37,20 @@ impl Reload {
         if !files.has_output(text) {
             reply.outcome =
                 Outcome::Failed(format!("another command has replaced {name} meanwhile"));
-        } else if let Outcome::Rejected(why) = &reply.outcome {
-            reply.outcome = if is_live_somewhere {
-                Outcome::Failed(format!(
+        } else if let Outcome::Rejected(why) | Outcome::Invalid(why) = &mut reply.outcome {
+            if is_live_somewhere {
+                reply.outcome = Outcome::Failed(format!(
                     "several Envoys use {name}, and only some reject it: {why}"
-                ))
+                ));
             } else {
-                Outcome::Rejected(format!("{why}\n  -> {}", take_back(files, text)))
-            };
+                *why = format!("{why}\n  -> {}", take_back(files, text));
+            }
         }
         Some(Self(reply))
     }
 
     pub const fn is_rejected(&self) -> bool {
-        matches!(self.0.outcome, Outcome::Rejected(_))
+        matches!(self.0.outcome, Outcome::Rejected(_) | Outcome::Invalid(_))
     }
 
     /// The value of the JSON field `reload`.
@@ -59,8 +59,10 @@ impl Reload {
             Outcome::Applied => "applied",
             Outcome::Unchanged => "unchanged",
             Outcome::NeedsRestart(_) => "needs_restart",
-            Outcome::Starting | Outcome::Stopping | Outcome::Denied => "refused",
-            Outcome::Rejected(_) => "rejected",
+            Outcome::Starting | Outcome::Stopping | Outcome::Draining | Outcome::Denied => {
+                "refused"
+            }
+            Outcome::Rejected(_) | Outcome::Invalid(_) => "rejected",
             Outcome::Failed(_) => "failed",
         }
     }
@@ -69,9 +71,13 @@ impl Reload {
     pub fn reason(&self) -> Option<&str> {
         match &self.0.outcome {
             Outcome::Applied | Outcome::Unchanged => None,
-            Outcome::NeedsRestart(why) | Outcome::Rejected(why) | Outcome::Failed(why) => Some(why),
+            Outcome::NeedsRestart(why)
+            | Outcome::Rejected(why)
+            | Outcome::Invalid(why)
+            | Outcome::Failed(why) => Some(why),
             Outcome::Starting => Some("`idempotency run` is still starting"),
-            Outcome::Stopping => Some("Envoy is being drained for a stop"),
+            Outcome::Stopping => Some("`idempotency run` is stopping"),
+            Outcome::Draining => Some("Envoy is being drained"),
             Outcome::Denied => Some("this user may not ask `idempotency run` to apply it"),
         }
     }
@@ -94,6 +100,11 @@ impl Reload {
                     "Envoy rejects the change, and keeps serving with its earlier configuration: {why}"
                 )));
             }
+            Outcome::Invalid(_) => {
+                return Err(Failure::usage(format!(
+                    "`idempotency run` refuses the change, and Envoy keeps serving with its earlier configuration: {why}"
+                )));
+            }
             Outcome::Failed(_) => {
                 let restart = restart.map(|how| format!(". If it fails in the same way, {how}"));
                 return Err(Failure::store(format!(
@@ -101,9 +112,10 @@ impl Reload {
                     restart.unwrap_or_default()
                 )));
             }
-            Outcome::NeedsRestart(_) | Outcome::Stopping => {
+            Outcome::NeedsRestart(_) | Outcome::Draining => {
                 restart.unwrap_or("restart `idempotency run`")
             }
+            Outcome::Stopping => "the next start of `idempotency run` applies it",
             Outcome::Starting => "run this command again once `idempotency run` is ready",
             Outcome::Denied => {
                 "run this command again as root, or as the user of `idempotency run`"
@@ -149,9 +161,9 @@ const fn harm(outcome: &Outcome) -> u8 {
     match outcome {
         Outcome::Unchanged => 0,
         Outcome::Applied => 1,
-        Outcome::Starting | Outcome::Stopping | Outcome::Denied => 2,
+        Outcome::Starting | Outcome::Stopping | Outcome::Draining | Outcome::Denied => 2,
         Outcome::NeedsRestart(_) => 3,
-        Outcome::Rejected(_) => 4,
+        Outcome::Rejected(_) | Outcome::Invalid(_) => 4,
         Outcome::Failed(_) => 5,
     }
 }

@@ -41,6 +41,28 @@ async fn without_a_folder_for_it_the_output_starts_as_it_is() {
     stop(run).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn once_its_folder_is_gone_a_valid_change_needs_a_restart() {
+    let shop = Shop::embedded().await;
+    let parent = tempfile::tempdir().unwrap();
+    let mut command = shop.command(&[]);
+    command.env("TMPDIR", parent.path());
+    let run = ready(shop.spawn(command)).await;
+    for entry in fs::read_dir(parent.path()).unwrap() {
+        fs::remove_dir_all(entry.unwrap().path()).unwrap();
+    }
+
+    shop.add_rule_for_refunds();
+    shop.folder
+        .run("protect")
+        .expect(0, "is gone\nnext: restart");
+    shop.set_header(SEARCH_ROUTE, "host");
+    shop.folder.run("protect").expect(2, "Envoy rejects");
+    assert_eq!(shop.runs_of_retried("/refunds").await, 2);
+    assert_eq!(shop.runs_of_retried("/payments").await, 1);
+    stop(run).await;
+}
+
 /// Envoy would go on without that table, and answer 404.
 #[tokio::test(flavor = "multi_thread")]
 async fn run_ends_if_envoy_rejects_a_part_of_it_at_the_start() {

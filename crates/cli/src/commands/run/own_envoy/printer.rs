@@ -46,17 +46,14 @@ impl<'a> Printer<'a> {
             Notice::Starting { envoy } => {
                 output.print_error(&format!("starting {} with {name}", envoy.display()));
             }
-            Notice::Started => {
-                let mode = self.mode();
-                output.print_error(&format!(
-                    "ready: {mode}. A stop waits up to {} for running requests",
-                    shown(self.drain_timeout)
-                ));
-            }
+            Notice::Started => self.print_state("ready", self.drain_timeout),
             Notice::Warning(text) => output.warn(text),
-            Notice::Reloaded { is_enforcing } => {
+            Notice::Reloaded {
+                is_enforcing,
+                drain_timeout,
+            } => {
                 self.is_enforcing.set(is_enforcing);
-                output.print_error(&format!("reloaded {name}: {}", self.mode()));
+                self.print_state(&format!("reloaded {name}"), drain_timeout);
             }
             Notice::Unchanged => output.print_error(&format!("Envoy already has {name}")),
             Notice::Stopping => output.print_error("stopping: running requests can finish"),
@@ -64,6 +61,14 @@ impl<'a> Printer<'a> {
             Notice::Drained(report) => output.warn_of(drain_report::warnings(report)),
             Notice::Stopped => output.print_error("stopped"),
         }
+    }
+
+    fn print_state(&self, event: &str, drain_timeout: Duration) {
+        self.output.print_error(&format!(
+            "{event}: {}. A stop waits up to {} for running requests",
+            self.mode(),
+            shown(drain_timeout)
+        ));
     }
 
     const fn mode(&self) -> &'static str {

@@ -1,0 +1,69 @@
+//! Gives the user's clusters in advance the circuit breaker that `protect` adds with a cluster's
+//! first detached route, so that a change of the rules changes no cluster.
+//!
+//! It limits only the priority HIGH, so it does nothing for as long as no route has that priority.
+
+use serde_json::{Value, json};
+
+use super::cut::{NOTES_PATH, is_pinned};
+use super::json;
+use super::part::{Kind, Part};
+
+const BREAKERS: &str = "circuit_breakers";
+
+/// `fixed` and `parts` are the rest of the output, which must have all routes.
+pub fn reserve(clusters: &mut [Value], fixed: &Value, parts: &[Part]) {
+    let of_kind = |kind| parts.iter().filter(move |part| part.kind == kind);
+    let is_high = |value: &Value| {
+        let priority = json::at(value, &["route", "priority"]);
+        priority.is_some_and(|priority| priority != "DEFAULT")
+    };
+    let runtime = json::field(fixed, "layered_runtime");
+
+    let has_pinned_routes = of_kind(Kind::ExecutionRoutes).next().is_some()
+        && of_kind(Kind::ExecutionRoutes).all(|part| is_pinned(&part.value));
+    let user_needs_defaults = json::any(fixed, &is_high)
+        || of_kind(Kind::Routes).any(|part| json::any(&part.value, &is_high))
+        || runtime.is_some_and(|runtime| runtime.to_string().contains(BREAKERS));
+    if !has_pinned_routes || user_needs_defaults {
+        return;
+    }
+
+    for cluster in clusters {
+        if !is_internal(cluster)
+            && json::field(cluster, BREAKERS).is_none()
+            && json::field(cluster, "cluster_type").is_none()
+        {
+            json::set(cluster, &[BREAKERS], ours());
+        }
+    }
+}
+
+/// Whether it leads to the store or to one of Envoy's own listeners.
+fn is_internal(cluster: &Value) -> bool {
+    json::at(cluster, &NOTES_PATH).is_some() || json::has_below(cluster, "envoy_internal_address")
+}
+
+/// Whether the clusters are equal but for our breaker.
+pub fn are_otherwise_equal(old: &Value, new: &Value) -> bool {
+    let [old, new] = [old, new].map(|cluster| {
+        let mut cluster = cluster.clone();
+        if json::field(&cluster, BREAKERS) == Some(&ours()) {
+            json::take(&mut cluster, BREAKERS);
+        }
+        cluster
+    });
+
+    old == new
+}
+
+/// It must equal the one of `protect`.
+fn ours() -> Value {
+    json!({ "thresholds": [{
+        "priority": "HIGH",
+        "max_connections": 100_000,
+        "max_pending_requests": 100_000,
+        "max_requests": 100_000,
+        "track_remaining": true,
+    }] })
+}
