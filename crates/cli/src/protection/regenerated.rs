@@ -55,7 +55,11 @@ pub fn regenerate(path: &Path) -> Result<Regenerated, Failure> {
         finding.severity == Severity::Error || finding.code.name().starts_with("changed-")
     };
     let findings = comparison.findings().iter().filter(is_objection);
-    let mut objections: Vec<String> = findings.map(Finding::describe).collect();
+    // One edit often gives the same finding for each rule. `protect` lists them all.
+    let mut findings = Vec::from_iter(findings);
+    findings.sort_by_key(|finding| finding.code.name());
+    findings.dedup_by_key(|finding| finding.code);
+    let mut objections = Vec::from_iter(findings.into_iter().map(Finding::describe));
 
     let unread_value = format!("[{}]", Code::UnreadValue.name());
     let warnings = inserted.warnings.iter().map(ToString::to_string);

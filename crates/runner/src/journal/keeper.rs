@@ -1,6 +1,7 @@
 //! Keeps the configuration of the user's own Envoy in the history. It has a thread of its own, so a
 //! store that is down delays neither the start nor the supervision.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
@@ -9,7 +10,10 @@ use idempotency_manifest::Loaded;
 use idempotency_records::store::Store;
 
 use super::config_history::Service;
-use super::{Configuration, Journal, TIMEOUT, describe_note_failure};
+use super::{
+    Configuration, Earlier, Followed, Journal, TIMEOUT, comparable, describe_note_failure,
+};
+use crate::change;
 use crate::stop_limit::stop_limit;
 
 /// What the user's own Envoy runs, and the store in which that is noted.
@@ -49,12 +53,37 @@ impl OwnConfiguration {
         }
     }
 
+    /// Says what this configuration does to retries of requests from the `earlier` ones.
+    fn describe_effects(&self, earlier: &[Earlier]) -> BTreeSet<String> {
+        let Some(current) = comparable(&self.configuration.json) else {
+            return BTreeSet::new();
+        };
+
+        let configs = earlier.iter().filter_map(|earlier| earlier.config.as_ref());
+        configs
+            .flat_map(|config| change::effects(config, &current))
+            .map(|effect| {
+                format!(
+                    "the store may have live records of an earlier configuration. Since that one, {}\n  \
+                     -> if you didn't mean this change, as after a checkout of older files, stop now and undo it",
+                    effect.text
+                )
+            })
+            .collect()
+    }
+
     /// Notes each configuration, and renews the note until the stop.
     fn keep(mut self, messages: &Receiver<Message>, warn: impl Fn(String)) {
         let mut had_failure = false;
+        let mut has_compared = false;
 
         let has_written = loop {
-            let failure = self.journal.follow(&self.configuration).failure;
+            let Followed { earlier, failure } = self.journal.follow(&self.configuration);
+            // Each reload has been compared already, but Git may have put back the first output.
+            if !has_compared {
+                self.describe_effects(&earlier).into_iter().for_each(&warn);
+                has_compared = failure.is_none() || !earlier.is_empty();
+            }
             if let Some(failure) = failure.as_ref().filter(|_| !had_failure) {
                 warn(describe_note_failure(failure));
             }

@@ -229,6 +229,7 @@ impl Own<'_> {
     /// Notes that Envoy runs `output`.
     fn follow_output(&mut self, output: &[u8]) {
         output.clone_into(&mut self.output);
+        (self.notify)(Notice::Serving(output));
 
         if let Some(service) = &mut self.store_service {
             service.follow(output);

@@ -80,6 +80,8 @@ pub enum Notice<'a> {
     },
     /// Envoy may serve requests from here on.
     Live,
+    /// Envoy has accepted this output, at its start or by a reload.
+    Serving(&'a [u8]),
     /// It is ready.
     Started,
     Warning(&'a str),
@@ -264,6 +266,7 @@ impl Kind for Own<'_> {
     fn start(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption> {
         let Some(drain) = self.drain_options() else {
             (self.notify)(Notice::Live);
+            (self.notify)(Notice::Serving(&self.output));
             return Ok(());
         };
 
@@ -282,6 +285,7 @@ impl Kind for Own<'_> {
             self.has_rejected_output = true;
             return Err(Interruption::Signal);
         }
+        (self.notify)(Notice::Serving(&self.output));
 
         let admin = Admin::at(&drain.admin);
         for warning in supervisor.in_background(self, move || drain.check())? {

@@ -58,7 +58,7 @@ pub fn login(
 }
 
 /// The flags and the variables may give a login, but only the output says where the records are.
-fn store(flags: &StoreArgs, last: &LastOutput) -> Result<Option<Store>, Failure> {
+pub fn store(flags: &StoreArgs, last: &LastOutput) -> Result<Option<Store>, Failure> {
     let Some(settings) = last.store() else {
         return Ok(None);
     };

@@ -193,3 +193,80 @@ async fn sighup_applies_a_forgotten_protect_on_the_same_conditions() {
     assert_eq!(shop.service.executions_of("order-1"), 1);
     stop(run).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_output_of_protect_that_does_not_start_gives_way_to_the_last_one_that_served() {
+    let redis = Redis::start().await;
+    let shop = Shop::on_redis(&redis.blocking().url()).await;
+    forget_protect(&shop);
+    shop.folder.edit(SETTINGS, "mode: enforce", "mode: shadow");
+
+    // The copy must follow a reload.
+    let run = shop.start(&[]).await;
+    shop.folder.edit(SETTINGS, "mode: shadow", "mode: enforce");
+    run.signal(libc::SIGHUP);
+    wait_for_output(&run, "the filter enforces its rules").await;
+    assert_runs_once(&shop, "order-1").await;
+    stop(run).await;
+    let copy = shop.folder.0.path().join(".last-served/protected.yaml");
+    assert_eq!(
+        fs::metadata(copy).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = format!("port_value: {} }}", shop.ingress.number());
+    let taken_port = format!("port_value: {} }}", taken.local_addr().unwrap().port());
+
+    for (from, to, why) in [
+        (SEARCH, SEARCH_WITH_HOST, "Envoy rejects it: "),
+        (port.as_str(), taken_port.as_str(), "already in use"),
+    ] {
+        let before = shop.folder.text(ENVOY);
+        shop.folder.edit(ENVOY, from, to);
+        shop.folder.protect_offline().expect(0, "wrote");
+
+        let run = shop.start(&[]).await;
+        assert!(shop.pay("order-1").await.is_replay());
+        assert_eq!(shop.service.executions_of("order-1"), 1);
+        let log = stop(run).await;
+        assert!(
+            log.contains("that has served") && log.contains(why),
+            "{log}"
+        );
+        shop.folder.0.put(ENVOY, &before);
+    }
+
+    // The records may have been moved, so it never goes back to an earlier store.
+    fs::remove_file(shop.folder.0.path().join("protected.yaml")).unwrap();
+    shop.folder.edit(ENVOY, &port, &taken_port);
+    shop.folder
+        .edit(SETTINGS, &redis.blocking().url(), "embedded");
+    shop.folder.protect_offline().expect(0, "wrote");
+    shop.assert_refused(shop.command(&[]), "[changed-store]")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_warns_of_older_settings_that_came_back_with_their_output() {
+    for (now, older) in [
+        ("scope: shared", OTHER_SCOPE),
+        ("mode: enforce", "mode: shadow"),
+    ] {
+        let redis = Redis::start().await;
+        let shop = Shop::on_redis(&redis.blocking().url()).await;
+        let run = shop.start(&[]).await;
+        assert_runs_once(&shop, "order-1").await;
+        stop(run).await;
+
+        // Like a checkout, this compares nothing.
+        fs::remove_file(shop.folder.0.path().join("protected.yaml")).unwrap();
+        shop.folder.edit(SETTINGS, now, older);
+        shop.folder.protect_offline().expect(0, "wrote");
+
+        let run = shop.start(&[]).await;
+        wait_for_output(&run, "live records of an earlier configuration").await;
+        assert_eq!(shop.service.executions_of("order-1"), 1);
+        stop(run).await;
+    }
+}

@@ -1,20 +1,22 @@
 //! `idempotency run` with the section `envoy`.
 
 mod checks;
+mod fallback;
 mod hangup;
 mod options;
 mod printer;
 mod remake;
+mod served;
 
 use std::cell::Cell;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use idempotency_lint::check_filled_in;
 use idempotency_manifest::{File, Loaded};
 use idempotency_runner::{Notice, run_own_envoy};
 
 use self::printer::Printer;
+use self::served::Served;
 use super::Args;
 use crate::exit::{Exit, Failure};
 use crate::last_output::LastOutput;
@@ -87,18 +89,55 @@ pub fn run(
     last.check_owner()?;
     checks::warn_of_mounts(settings, last, output);
 
-    let has_started = Cell::new(false);
-    let start = |chosen| start(args, settings, chosen, &has_started, output);
-    let remade = remake::apply_edits(settings, last, &args.own_envoy.envoy_arguments, output);
+    let envoy_arguments = &args.own_envoy.envoy_arguments;
+    let served = Served::of(last).other_than(last);
+    let remade = remake::apply_edits(settings, last, envoy_arguments, output);
 
-    if let Some(remade) = &remade {
-        match start(&remade.output) {
-            // Envoy's check binds no port, and knows neither the flags nor the store service.
-            Err(failure) if !has_started.get() => remade.undo(failure, output)?,
+    // Each of these gives way to the next if it doesn't start.
+    let mut chosen = remade.as_ref().map_or(last, |remade| &remade.output);
+    let mut undo = remade.as_ref();
+    let earlier_outputs = undo.map(|_| last).into_iter().chain(&served);
+    let name = last.path.display();
+
+    for earlier in earlier_outputs {
+        let attempt = Attempt::default();
+        // The check gives Envoy's reason, and takes no payment. A remade output has passed it.
+        let checked = match undo {
+            Some(_) => Ok(()),
+            None => remake::validate_on_disk(chosen, envoy_arguments),
+        };
+        let failure = match checked.and_then(|()| start(args, settings, chosen, &attempt, output)) {
+            Err(failure) if !attempt.has_started.get() => failure,
             result => return result,
+        };
+
+        let was_live = attempt.was_live.get();
+        if let Err(why) = fallback::check(&args.store, settings, earlier, chosen, was_live) {
+            output.warn(&format!(
+                "{name} doesn't start, and the earlier output may be unsafe for retries: {why}"
+            ));
+            return Err(failure);
         }
+
+        match undo.take() {
+            Some(remade) => remade.undo(failure, output)?,
+            None => output.warn(&format!(
+                "starting the last output that has served, because {name} doesn't start: {failure}\n  \
+                 -> correct your files, and run `idempotency protect`"
+            )),
+        }
+        chosen = earlier;
     }
-    start(last)
+    start(args, settings, chosen, &Attempt::default(), output)
+}
+
+/// How far a start has come.
+#[derive(Default)]
+struct Attempt {
+    /// Whether Envoy may have served a request.
+    was_live: Cell<bool>,
+    /// Whether its end is no fault of the output.
+    has_started: Cell<bool>,
 }
 
 /// Runs Envoy with the `chosen` output until it has ended.
@@ -106,10 +145,10 @@ fn start(
     args: &Args,
     settings: &File,
     chosen: &LastOutput,
-    has_started: &Cell<bool>,
+    attempt: &Attempt,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    check_filled_in(&chosen.file.file, &[settings])?;
+    remake::check_variables(chosen, settings)?;
 
     let config = Loaded::new(&chosen.file.file, &chosen.file.plugin)?.config;
     let options = options::build(args, settings, chosen, &config, output)?;
@@ -120,12 +159,16 @@ fn start(
         output,
     );
 
+    let served = Served::of(chosen);
     run_own_envoy(&options, &|notice| {
         // A stop lets a starting Envoy become live.
         if matches!(notice, Notice::Live | Notice::Stopping) {
-            has_started.set(true);
+            attempt.was_live.set(true);
+            attempt.has_started.set(true);
         } else if matches!(notice, Notice::RejectedAtStart) {
-            has_started.set(false);
+            attempt.has_started.set(false);
+        } else if let Notice::Serving(bytes) = notice {
+            served.keep(bytes);
         }
         printer.print(notice);
     })?;

@@ -42,7 +42,7 @@ impl<'a> Printer<'a> {
 
         match notice {
             Notice::Search(Event::Search(step)) => output.print_error(&step.to_string()),
-            Notice::Search(_) | Notice::Live | Notice::RejectedAtStart => {}
+            Notice::Search(_) | Notice::Live | Notice::Serving(_) | Notice::RejectedAtStart => {}
             Notice::Starting { envoy } => {
                 output.print_error(&format!("starting {} with {name}", envoy.display()));
             }

@@ -59,7 +59,7 @@ pub fn apply_edits(
         Err(why) => {
             let cause = cause.as_deref().unwrap_or("its inputs may have changed");
             output.warn(&format!(
-                "{name} stays as it is, although {cause}: {why}\n  -> to apply the change, run `idempotency protect`"
+                "{name} stays as it is, although {cause}: {why}\n  -> resolve this, and apply the change with `idempotency protect`"
             ));
             None
         }
@@ -117,7 +117,7 @@ fn remake(
     if !regenerated.objections.is_empty() {
         return Err(Failure::findings(regenerated.objections.join("\n")));
     }
-    check_filled_in(&new.file.file, &[settings])?;
+    check_variables(&new, settings)?;
 
     let section = section_of(settings).filter(|_| regenerated.is_module_new());
     let new_module = section.as_ref().map(EnvoySection::module_for_envoy);
@@ -161,11 +161,43 @@ fn validate(
     let copy = folder.path().join(new.path.file_name().unwrap_or_default());
     fs::write(&copy, text).map_err(no_copy)?;
 
-    let config = Loaded::new(&new.file.file, &new.file.plugin)?.config;
-    let environment = Vec::from_iter(token_variable(&config).zip(new.token_from_file()?));
-    let settings_folder = Path::new(".").join(&new.folder);
-    validate_output(&copy, &settings_folder, envoy_arguments, &environment)
+    validate_file(&copy, new, envoy_arguments)
         .map_err(|why| Failure::usage(format!("Envoy rejects the new output: {why}")))
+}
+
+/// Lets Envoy check the file of `last`.
+pub fn validate_on_disk(last: &LastOutput, envoy_arguments: &[OsString]) -> Result<(), Failure> {
+    let file = std::path::absolute(&last.path).unwrap_or_else(|_| last.path.clone());
+
+    validate_file(&file, last, envoy_arguments)
+        .map_err(|why| Failure::usage(format!("Envoy rejects it: {why}")))
+}
+
+fn validate_file(
+    file: &Path,
+    of: &LastOutput,
+    envoy_arguments: &[OsString],
+) -> Result<(), Failure> {
+    let config = Loaded::new(&of.file.file, &of.file.plugin)?.config;
+    let environment = Vec::from_iter(token_variable(&config).zip(of.token_from_file()?));
+    let settings_folder = Path::new(".").join(&of.folder);
+
+    validate_output(file, &settings_folder, envoy_arguments, &environment).map_err(Failure::usage)
+}
+
+/// Fails if `output` has an unfilled variable. If the user's Envoy file has one, it names that file.
+pub fn check_variables(output: &LastOutput, settings: &File) -> Result<(), Failure> {
+    let Err(in_output) = check_filled_in(&output.file.file, &[settings]) else {
+        return Ok(());
+    };
+
+    let in_source = settings
+        .plugin(None)
+        .ok()
+        .and_then(|plugin| EnvoySection::paths_despite_errors(&plugin, &settings.name))
+        .and_then(|(bootstrap, _)| File::read(&bootstrap).ok())
+        .and_then(|source| check_filled_in(&source, &[settings]).err());
+    Err(in_source.unwrap_or(in_output).into())
 }
 
 /// The variable in which the filter looks for the store service's token, unless the user has set it.
