@@ -3,9 +3,9 @@
 //!
 //! It limits only the priority HIGH, so it does nothing for as long as no route has that priority.
 
+use idempotency_manifest::PROTECT_NOTES;
 use serde_json::{Value, json};
 
-use super::cut::{NOTES_PATH, is_pinned};
 use super::json;
 use super::part::{Kind, Part};
 
@@ -13,19 +13,17 @@ const BREAKERS: &str = "circuit_breakers";
 
 /// `fixed` and `parts` are the rest of the output, which must have all routes.
 pub fn reserve(clusters: &mut [Value], fixed: &Value, parts: &[Part]) {
-    let of_kind = |kind| parts.iter().filter(move |part| part.kind == kind);
+    let mut tables = parts.iter().filter(|part| part.kind == Kind::Routes);
     let is_high = |value: &Value| {
         let priority = json::at(value, &["route", "priority"]);
         priority.is_some_and(|priority| priority != "DEFAULT")
     };
     let runtime = json::field(fixed, "layered_runtime");
 
-    let has_pinned_routes = of_kind(Kind::ExecutionRoutes).next().is_some()
-        && of_kind(Kind::ExecutionRoutes).all(|part| is_pinned(&part.value));
     let user_needs_defaults = json::any(fixed, &is_high)
-        || of_kind(Kind::Routes).any(|part| json::any(&part.value, &is_high))
+        || tables.any(|part| json::any(&part.value, &is_high))
         || runtime.is_some_and(|runtime| runtime.to_string().contains(BREAKERS));
-    if !has_pinned_routes || user_needs_defaults {
+    if user_needs_defaults {
         return;
     }
 
@@ -41,7 +39,7 @@ pub fn reserve(clusters: &mut [Value], fixed: &Value, parts: &[Part]) {
 
 /// Whether it leads to the store or to one of Envoy's own listeners.
 fn is_internal(cluster: &Value) -> bool {
-    json::at(cluster, &NOTES_PATH).is_some() || json::has_below(cluster, "envoy_internal_address")
+    json::has_below(cluster, PROTECT_NOTES) || json::has_below(cluster, "envoy_internal_address")
 }
 
 /// Whether the clusters are equal but for our breaker.

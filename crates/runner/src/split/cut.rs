@@ -79,7 +79,7 @@ impl Cut {
         parts.sort_by_key(|part| part.kind);
         move_notes(&mut clusters, &mut parts);
         obstacles::check_parts(&document, &parts)?;
-        if !has_own_routes {
+        if !has_own_routes && pins_detached_routes(&parts) {
             breakers::reserve(&mut clusters, &fixed, &parts);
         }
 
@@ -283,6 +283,16 @@ pub fn is_execution_listener(listener: &Value) -> bool {
 pub fn is_pinned(table: &Value) -> bool {
     let name = json::at(table, &note_path(TABLE_NAME));
     name.is_some_and(|name| name == Pinning::TABLE_NAME)
+}
+
+/// Whether there are execution listeners, and none chooses the route again. Only then does `protect`
+/// give each detached route a breaker.
+fn pins_detached_routes(parts: &[Part]) -> bool {
+    let mut tables = parts
+        .iter()
+        .filter(|part| part.kind == Kind::ExecutionRoutes)
+        .peekable();
+    tables.peek().is_some() && tables.all(|table| is_pinned(&table.value))
 }
 
 /// Writes into the metadata of a table or a route what the readers of Envoy's dump need to know.
