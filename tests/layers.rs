@@ -34,10 +34,10 @@ const LAYERS: &[&str] = &[
 /// before it.
 const CRATES: &[&str] = &[
     "envoy-config",
+    "transport",
     "manifest",
     "model",
     "grpc",
-    "transport",
     "redis-client",
     "native-store",
     "native",
@@ -95,6 +95,8 @@ const ARROWS: &[(&str, &str)] = &[
 const EXCEPTIONS: &[(&str, &str)] = &[
     // `RedisUrl`: `--against` must take a URL for the same server as the client does.
     ("lint", "redis-client"),
+    // `file::decode`: passwords and configurations become text in the same way.
+    ("manifest", "transport"),
     // `File` and `limits`: all that the command reads from a user has the same bounds and errors.
     ("verify", "manifest"),
 ];
