@@ -2,8 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
+
+// `procfs` itself builds only for Linux.
+use procfs_core::FromRead as _;
+use procfs_core::process::Stat;
 
 /// The unit of CPU time in `/proc`, which Linux keeps at 100 Hz whatever its own clock.
 const CLOCK_TICK_MS: u64 = 10;
@@ -18,16 +22,6 @@ pub struct Activity {
     pub cpu_time: Duration,
 }
 
-/// The fields that we need of a `stat` file, which each process and each thread has.
-struct Stat {
-    folder: PathBuf,
-    id: u32,
-    parent: u32,
-    group: u32,
-    is_runnable: bool,
-    cpu_time: Duration,
-}
-
 impl Activity {
     /// Looks at the process group of `leader` and at its descendants, since the leader may be a
     /// script that starts the program.
@@ -38,41 +32,20 @@ impl Activity {
     fn read(proc_folder: &Path, leader: u32) -> Self {
         let mut activity = Self::default();
 
-        for process in family(read_stats(proc_folder), leader) {
-            let threads = read_stats(&process.folder.join("task"));
-            activity.is_runnable |= threads.iter().any(|thread| thread.is_runnable);
-            activity.cpu_time = activity.cpu_time.saturating_add(process.cpu_time);
+        for process in family(read_stats(proc_folder), leader.cast_signed()) {
+            let threads = read_stats(&proc_folder.join(format!("{}/task", process.pid)));
+            activity.is_runnable |= threads.iter().any(|thread| thread.state == 'R');
+            activity.cpu_time = activity.cpu_time.saturating_add(cpu_time(&process));
         }
 
         activity
     }
 }
 
-impl Stat {
-    fn read(folder: PathBuf) -> Option<Self> {
-        let id = folder.file_name()?.to_str()?.parse().ok()?;
-        let bytes = fs::read(folder.join("stat")).ok()?;
-        let text = String::from_utf8_lossy(&bytes);
-
-        // The program's name stands in parentheses, and may hold any bytes.
-        let (_, after_name) = text.rsplit_once(") ")?;
-        let fields: Vec<&str> = after_name.split(' ').collect();
-
-        // `utime`, `stime`, `cutime` and `cstime` of proc_pid_stat(5).
-        let mut ticks: u64 = 0;
-        for field in fields.get(11..15)? {
-            ticks = ticks.saturating_add(field.parse().ok()?);
-        }
-
-        Some(Self {
-            folder,
-            id,
-            parent: fields.get(1)?.parse().ok()?,
-            group: fields.get(2)?.parse().ok()?,
-            is_runnable: *fields.first()? == "R",
-            cpu_time: Duration::from_millis(ticks.saturating_mul(CLOCK_TICK_MS)),
-        })
-    }
+fn cpu_time(process: &Stat) -> Duration {
+    let own = process.utime.saturating_add(process.stime);
+    let ticks = own.saturating_add_signed(process.cutime.saturating_add(process.cstime));
+    Duration::from_millis(ticks.saturating_mul(CLOCK_TICK_MS))
 }
 
 /// Reads the processes or threads of a folder, without those that are hidden or have just ended.
@@ -82,25 +55,28 @@ fn read_stats(folder: &Path) -> Vec<Stat> {
     };
 
     entries
-        .filter_map(|entry| Stat::read(entry.ok()?.path()))
+        .flatten()
+        // `self` and `thread-self` repeat a process.
+        .filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok())
+        .filter_map(|entry| Stat::from_file(entry.path().join("stat")).ok())
         .collect()
 }
 
 /// Keeps the processes in the group of `leader`, and their descendants.
-fn family(mut processes: Vec<Stat>, leader: u32) -> Vec<Stat> {
+fn family(mut processes: Vec<Stat>, leader: i32) -> Vec<Stat> {
     let mut members = BTreeSet::from([leader]);
 
     let mut has_grown = true;
     while has_grown {
         has_grown = false;
         for process in &processes {
-            if process.group == leader || members.contains(&process.parent) {
-                has_grown |= members.insert(process.id);
+            if process.pgrp == leader || members.contains(&process.ppid) {
+                has_grown |= members.insert(process.pid);
             }
         }
     }
 
-    processes.retain(|process| members.contains(&process.id));
+    processes.retain(|process| members.contains(&process.pid));
     processes
 }
 
@@ -115,7 +91,8 @@ mod tests {
     /// Adds a process that has used one second, and has a thread in each of these states.
     fn add(proc_folder: &TempDir, id: u32, parent: u32, group: u32, states: &str) {
         let write = |folder: &Path, state: char| {
-            let rest = format!(") R 1) {state} {parent} {group} 1 0 -1 0 9 9 9 9 40 30 20 10 20 0");
+            let rest = format!(") R 1) {state} {parent} {group} 1 0 -1 0 9 9 9 9 40 30 20 10");
+            let rest = rest + &" 0".repeat(35);
             let line = [format!("{id} (").as_bytes(), b"\xff", rest.as_bytes()].concat();
             fs::create_dir_all(folder).unwrap();
             fs::write(folder.join("stat"), line).unwrap();
@@ -152,6 +129,12 @@ mod tests {
         let activity = Activity::read(proc_folder.path(), LEADER);
         assert!(activity.is_runnable);
         assert_eq!(activity.cpu_time, Duration::from_secs(4));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_thread_that_reads_the_real_proc_is_runnable() {
+        assert!(Activity::for_process_family(std::process::id()).is_runnable);
     }
 
     #[test]
