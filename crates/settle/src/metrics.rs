@@ -1,14 +1,16 @@
 //! The metrics, in the text format that Envoy uses, so that `run` can serve both as one page.
 
-use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use idempotency_records::clock;
 use idempotency_store_service::HealthSource;
+use prometheus_client::encoding::prometheus_text::{CONTENT_TYPE, encode};
+use prometheus_client::metrics::{counter::Counter, family::Family, gauge::ConstGauge};
+use prometheus_client::registry::Registry;
 
-pub const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const PROMETHEUS: &str = CONTENT_TYPE;
 
 /// How a status query has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,46 +52,33 @@ struct Values {
 
 impl Metrics {
     pub fn text(&self) -> String {
-        let Values {
-            census,
-            is_store_up,
-            questions,
-        } = *self.values();
-        let mut text = String::new();
+        let values = *self.values();
+        let mut registry = Registry::with_prefix("idempotency_settle");
 
         // Before the first pass, 0 would say that nothing is open.
-        if let Some((Census { open, oldest }, at)) = census {
-            write_gauge(
-                &mut text,
-                "open_records",
-                "Records whose retries are refused until they are settled",
-                open,
-            );
+        if let Some((Census { open, oldest }, at)) = values.census {
+            let help = "Records whose retries are refused until they are settled";
+            registry.register("open_records", help, ConstGauge::new(open));
+
             let age = oldest.map_or(0, |age| age.saturating_add(at.elapsed()).as_secs());
-            write_gauge(
-                &mut text,
-                "oldest_open_record_age_seconds",
-                "The time since the claim of the oldest unresolved record",
-                age,
-            );
+            let help = "The time since the claim of the oldest unresolved record";
+            registry.register("oldest_open_record_age_seconds", help, ConstGauge::new(age));
         }
-        if let Some(is_up) = is_store_up {
-            write_gauge(
-                &mut text,
-                "store_up",
-                "Whether the latest pass over the store has succeeded",
-                is_up.into(),
-            );
+        if let Some(is_up) = values.is_store_up {
+            let help = "Whether the latest pass over the store has succeeded";
+            registry.register("store_up", help, ConstGauge::new(u64::from(is_up)));
         }
 
-        let name = "idempotency_settle_questions_total";
-        let _ = writeln!(
-            text,
-            "# HELP {name} Status queries to the service, by their outcome\n# TYPE {name} counter"
-        );
-        for ((_, outcome), count) in OUTCOMES.iter().zip(questions) {
-            let _ = writeln!(text, "{name}{{outcome=\"{outcome}\"}} {count}");
+        let questions = Family::<_, Counter>::default();
+        for ((_, label), count) in OUTCOMES.into_iter().zip(values.questions) {
+            questions.get_or_create(&[("outcome", label)]).inc_by(count);
         }
+        let help = "Status queries to the service, by their outcome";
+        registry.register("questions", help, questions);
+
+        let mut text = String::new();
+        // Writing to a string can't fail.
+        let _ = encode(&mut text, &registry);
         text
     }
 
@@ -125,12 +114,4 @@ impl HealthSource for Metrics {
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
         Box::pin(async { Some((PROMETHEUS, self.text())) })
     }
-}
-
-fn write_gauge(text: &mut String, name: &str, help: &str, value: u64) {
-    let name = format!("idempotency_settle_{name}");
-    let _ = writeln!(
-        text,
-        "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}"
-    );
 }
