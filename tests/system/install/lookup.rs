@@ -149,9 +149,11 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     assert_names_each_place_and_the_remedy(&said);
     assert!(!old.with_extension("started").exists());
 
-    // The download ignores this proxy, so the message stays the same.
+    let mut variables = vec![("ALL_PROXY", "socks5://127.0.0.1:1")];
+    assert_ne!(complaint(&machine, &service, &variables), said);
+    variables.push(("NO_PROXY", "127.0.0.1"));
     assert_eq!(
-        complaint(&machine, &service, &[("ALL_PROXY", "socks5://127.0.0.1:1")]),
+        complaint(&machine, &service, &variables),
         said,
         "the index is asked directly"
     );

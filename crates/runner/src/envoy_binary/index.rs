@@ -39,7 +39,7 @@ impl Index {
         let _ = url.set_password(None);
 
         Ok(Self {
-            client: client(url.scheme())?,
+            client: client()?,
             url,
             authorization,
         })
@@ -102,36 +102,18 @@ fn basic_authorization(url: &Url) -> Option<String> {
 
 /// Builds the HTTP client for the index. It trusts the system's CAs, or those of `SSL_CERT_FILE`
 /// and `SSL_CERT_DIR`.
-fn client(scheme: &str) -> Result<Client, String> {
+fn client() -> Result<Client, String> {
     let verifier = Verifier::new(Verification::Name, tls::system_certificates());
     let tls =
         tls::client_config(verifier, None, &["http/1.1"]).map_err(|error| error.to_string())?;
 
-    let mut builder = http::client().tls_backend_preconfigured(tls);
-    if has_socks_proxy(scheme) {
-        builder = builder.no_proxy();
-    }
-
     // The referrer of a redirect would tell another host the path of the index.
-    builder
+    http::client()
+        .tls_backend_preconfigured(tls)
         .referer(false)
         .timeout(READ_TIMEOUT)
         .build()
         .map_err(describe)
-}
-
-/// Whether the environment names a SOCKS proxy for this scheme. The client doesn't speak SOCKS, and
-/// the index can often be reached without it.
-fn has_socks_proxy(scheme: &str) -> bool {
-    let names = [format!("{scheme}_proxy"), "all_proxy".to_owned()];
-    let names = names
-        .into_iter()
-        .flat_map(|name| [name.to_ascii_uppercase(), name]);
-    let mut proxies =
-        names.filter_map(|name| std::env::var(name).ok().filter(|proxy| !proxy.is_empty()));
-    proxies
-        .next()
-        .is_some_and(|proxy| proxy.starts_with("socks"))
 }
 
 /// Finds the link to `file` in the page of a package. The HTML is not parsed: any `href` that names
