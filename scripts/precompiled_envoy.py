@@ -5,7 +5,7 @@
 
 An Envoy compiles each module once, and V8's machine code is copied out of that process. The printed program starts Envoy
 with the library of dev/precompiled, which gives it that code. The code fits one Envoy and one processor, and V8 doesn't check it, so
-this is for tests only. If V8's private layout or the machine doesn't allow it, the copy of liftoff-envoy.sh is printed.
+this is for tests only. If V8's private layout or the machine doesn't allow it, the unchanged Envoy is printed.
 """
 
 import fcntl
@@ -248,7 +248,7 @@ def main() -> None:
                 failure.write_text(f"{error}\n")
                 print(f"precompiled_envoy: {error}. The tests take longer, since each Envoy compiles its module.", file=sys.stderr)
 
-    print(printed_path("liftoff-envoy.sh"))
+    print(envoy)
 
 
 if __name__ == "__main__":
