@@ -8,7 +8,11 @@ use std::fmt;
 use serde::{Serialize, Serializer};
 
 macro_rules! codes {
-    ($($variant:ident = $name:literal { meaning: $meaning:literal, remedy: $remedy:literal, })+) => {
+    ($($variant:ident = $name:literal {
+        $(stops_set_up: $stops:literal,)?
+        meaning: $meaning:literal,
+        remedy: $remedy:literal,
+    })+) => {
         /// The kind of a finding. Its name is stable, for `--allow` and for programs.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Code {
@@ -22,6 +26,14 @@ macro_rules! codes {
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name,)+
+                }
+            }
+
+            /// Whether a finding with this code can stop a first set-up until the user accepts it.
+            /// `init --allow` takes these codes.
+            pub const fn can_stop_set_up(self) -> bool {
+                match self {
+                    $(Self::$variant => false $(|| $stops)?,)+
                 }
             }
 
@@ -55,6 +67,7 @@ codes! {
             `connection.bufferLimit` and `http2.initialStreamWindowSize` in a `ClientTrafficPolicy`.",
     }
     Bypassed = "bypassed" {
+        stops_set_up: true,
         meaning: "Requests can reach your service without passing the filter. In an Envoy \
             configuration, a listener or a filter chain without the filter leads to a protected \
             cluster. A route may also rewrite a path that no rule covers into a covered path. \
@@ -599,6 +612,7 @@ codes! {
         remedy: "Give Envoy the module as a file.",
     }
     RequestChanged = "request-changed" {
+        stops_set_up: true,
         meaning: "Something in front of the filter [changes what a rule reads](reference/limits.md#a-changed-request): \
             the method, the host, the path, the key or a part of the fingerprint. Code or a server \
             that the files don't show is reported too. If a retry could run again, `init` and \
@@ -699,6 +713,7 @@ codes! {
             again. So if the filters cover different requests, put their rules into one filter instead.",
     }
     ScopeForgeable = "scope-forgeable" {
+        stops_set_up: true,
         meaning: "The `scope` identifies the caller by a header that a client can set, so a client \
             can get another caller's stored response. In a bootstrap, you get this finding unless \
             the file shows that a filter in front replaces the header in every covered request. \
@@ -730,6 +745,7 @@ codes! {
             `allow_on_headers_stop_iteration: true` beside `vm_config` instead.",
     }
     StoreEviction = "store-eviction" {
+        stops_set_up: true,
         meaning: "Redis evicts keys when its memory is full, or doesn't say whether it does. The \
             retry of a request whose record was evicted runs again. `validate` doesn't ask the \
             store, so only the commands that connect to it report this finding.",
@@ -741,6 +757,7 @@ codes! {
         remedy: "Keep the records in Redis, behind the [store service](deploy/store-service.md).",
     }
     StorePersistence = "store-persistence" {
+        stops_set_up: true,
         meaning: "Redis keeps no append-only file. A crash loses the records since its last \
             snapshot, and retries of those requests run again. `validate` doesn't ask the store, \
             so only the commands that connect to it report this finding.",
@@ -749,6 +766,7 @@ codes! {
             empty. Allow the finding if your provider persists each write in another way.",
     }
     StoreReplica = "store-replica" {
+        stops_set_up: true,
         meaning: "Redis has a replica for which nobody is known to wait, or PostgreSQL has only \
             asynchronous standbys. After a failover, the latest records may be missing, and \
             retries of those requests run again. `validate` doesn't ask the store, so only the \

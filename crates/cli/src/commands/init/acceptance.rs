@@ -1,6 +1,7 @@
 //! Keeps `init` from writing settings with a finding that the user must accept, as far as it can see
 //! the cause.
 
+use clap::builder::PossibleValuesParser;
 use idempotency::config::Config;
 use idempotency_lint::{Code, Finding, accepting_comment, run_warnings};
 use idempotency_manifest::File;
@@ -11,21 +12,17 @@ use crate::exit::Failure;
 use crate::generated::protected::add_filter;
 use crate::last_output::notes::Notes;
 
-const CODES: [&str; 6] = [
-    Code::Bypassed.name(),
-    Code::RequestChanged.name(),
-    Code::ScopeForgeable.name(),
-    Code::StoreEviction.name(),
-    Code::StorePersistence.name(),
-    Code::StoreReplica.name(),
-];
-
 #[derive(Debug, clap::Args)]
 pub struct AcceptanceArgs {
     /// Accept a finding for good, by a comment in the new file. CODE is the code that its message
     /// has in square brackets. May be repeated.
-    #[arg(long, value_name = "CODE", value_parser = CODES, display_order = 100)]
+    #[arg(long, value_name = "CODE", value_parser = code_parser(), display_order = 100)]
     allow: Vec<String>,
+}
+
+fn code_parser() -> PossibleValuesParser {
+    let codes = Code::ALL.iter().filter(|code| code.can_stop_set_up());
+    PossibleValuesParser::new(codes.map(|code| code.name()))
 }
 
 impl AcceptanceArgs {
@@ -60,6 +57,10 @@ pub fn check(name: &str, yaml: &str, config: &Config) -> Result<(), Failure> {
         return Ok(());
     }
 
+    debug_assert!(
+        findings.iter().all(|found| found.code.can_stop_set_up()),
+        "--allow doesn't take one of these codes: give it `stops_set_up` in the table of codes"
+    );
     let mut lines: Vec<String> = findings.iter().map(Finding::describe).collect();
     let step = "pass --allow CODE, which adds its line to the new file";
     lines.push(acceptance::not_written(&acceptance::codes(&findings), step));
