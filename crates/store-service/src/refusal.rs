@@ -83,11 +83,6 @@ pub const NEWER_SCRIPT: OfCommand = Refusal {
     code: UNKNOWN_SCRIPT,
     text: "a script is unknown, probably that of a newer module: update the store service first",
 };
-pub const OLDER_SCRIPT: OfCommand = Refusal {
-    reason: NEWER_SCRIPT.reason,
-    code: UNKNOWN_SCRIPT,
-    text: "a database serves only the modules of 0.3.0 and later: update the module",
-};
 pub const MALFORMED_CALL: OfCommand = Refusal {
     reason: UNKNOWN_COMMAND.reason,
     code: UNKNOWN_SCRIPT,

@@ -17,18 +17,13 @@ static SCRIPTS: LazyLock<BTreeMap<&[u8], Script>> = LazyLock::new(|| {
 /// A line of `scripts.txt`.
 #[derive(Debug, Clone, Copy)]
 pub struct Script {
-    version: &'static str,
     name: &'static str,
 }
 
 impl Script {
-    /// What a database does in its place. `None` for the versions whose arguments are not those of
-    /// docs/dev/store-protocol.md.
-    pub fn operation(self) -> Option<&'static str> {
-        match self.version {
-            "0.1.0" | "0.2.0" => None,
-            _ => Some(self.name.trim_start_matches("compact-")),
-        }
+    /// What a database does in its place.
+    pub fn operation(self) -> &'static str {
+        self.name.trim_start_matches("compact-")
     }
 }
 
@@ -57,10 +52,9 @@ pub fn check(words: &[&[u8]], key_prefix: &str) -> Result<Script, OfCommand> {
 
 /// Returns the digest and the script of a line of `scripts.txt`.
 fn parse_line(line: &'static str) -> Option<(&'static [u8], Script)> {
-    let mut words = line.split(' ');
-    let version = words.next()?;
+    let mut words = line.split(' ').skip(1);
     let name = words.next()?;
     let digest = words.next()?;
 
-    Some((digest.as_bytes(), Script { version, name }))
+    Some((digest.as_bytes(), Script { name }))
 }

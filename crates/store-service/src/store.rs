@@ -5,7 +5,7 @@ use std::time::Duration;
 use idempotency_redis_client::{Outcome, Redis};
 use idempotency_sql_store::{self as sql, Call, Engine};
 
-use crate::refusal::{MALFORMED_CALL, OLDER_SCRIPT, OfCommand};
+use crate::refusal::{MALFORMED_CALL, OfCommand};
 use crate::script::Script;
 
 /// The filter knows this word of Redis for a store without room.
@@ -43,11 +43,10 @@ impl Store {
 }
 
 fn decode(script: Script, words: &[&[u8]]) -> Result<Call, OfCommand> {
-    let operation = script.operation().ok_or(OLDER_SCRIPT)?;
     // The command, the script and the number of keys come first.
     words
         .get(3..)
-        .and_then(|words| Call::decode(operation, words))
+        .and_then(|words| Call::decode(script.operation(), words))
         .ok_or(MALFORMED_CALL)
 }
 

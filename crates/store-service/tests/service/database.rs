@@ -10,7 +10,7 @@ use testkit::ServiceStream;
 use crate::instance::{Instance, patient};
 
 #[tokio::test]
-async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
+async fn each_digest_has_a_decoder() {
     let folder = tempfile::tempdir().unwrap();
     let opened = Location::parse("records.db", folder.path())
         .unwrap()
@@ -27,7 +27,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
         .lines()
         .filter(|line| !line.starts_with('#'));
     for (number, line) in lines.enumerate() {
-        let [version, name, digest] = line.split(' ').collect::<Vec<_>>()[..] else {
+        let [_, name, digest] = line.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{line}")
         };
 
@@ -41,11 +41,6 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
         words.extend(arguments.split_whitespace());
 
         let reply = stream.ask(&words).await;
-        let is_before_0_3_0 = ["0.1.0", "0.2.0"].contains(&version);
-        if is_before_0_3_0 {
-            assert!(reply.contains("update the module"), "{line}: {reply}");
-            continue;
-        }
         assert!(reply.contains(word_of_reply), "{line}: {reply}");
 
         // The same call without its last word is refused.

@@ -1,8 +1,8 @@
 //! The store service passes only the filter's own Lua scripts to Redis, and only for keys that
 //! begin with `idem:`.
 //!
-//! `src/scripts.txt` lists the digests that it knows. `released/VERSION/` has the scripts as each
-//! release sends them: never edit one.
+//! `src/scripts.txt` lists the digests that it knows. `released/` has the scripts as the last
+//! release sends them, which run during a rolling upgrade: never edit one.
 
 use std::path::Path;
 
@@ -14,8 +14,8 @@ use testkit::{PATIENCE, Redis, ServiceStream};
 
 use crate::instance::{Instance, assert_claimed, claim, patient};
 
-/// Each script of this version and of each release, as its label and its source. A label is the
-/// version and the name, such as "0.1.0 claim"; this version is "next".
+/// Each script of this version and of the last release, as its label and its source. A label is
+/// "next" or "released", and the name.
 fn scripts() -> Vec<(String, String)> {
     let Scripts {
         claim,
@@ -57,44 +57,27 @@ fn scripts() -> Vec<(String, String)> {
     );
     scripts.push(("next note".to_owned(), ring::SCRIPT.to_owned()));
 
-    scripts.extend(legacy_scripts());
+    scripts.extend(released_scripts());
     scripts
 }
 
-/// The label and the source of each script of the releases that the CLI's tests pin.
-fn legacy_scripts() -> Vec<(String, String)> {
+/// The label and the source of each script of the last release.
+fn released_scripts() -> Vec<(String, String)> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/service/released");
     let mut scripts = Vec::new();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let releases = root
-        .join("../../tests/system/released")
-        .read_dir()
-        .unwrap()
-        .map(Result::unwrap);
-    for release in releases.filter(|entry| entry.path().is_dir()) {
-        let folder = root
-            .join("tests/service/released")
-            .join(release.file_name());
-        for file in folder
-            .read_dir()
-            .unwrap_or_else(|_| panic!("put the release's scripts into {folder:?}"))
-        {
-            let path = file.unwrap().path();
-            let name = format!(
-                "{} {}",
-                release.file_name().display(),
-                path.file_stem().unwrap().display()
-            );
-            scripts.push((name, std::fs::read_to_string(path).unwrap()));
-        }
+    for file in folder.read_dir().unwrap() {
+        let path = file.unwrap().path();
+        let name = format!("released {}", path.file_stem().unwrap().display());
+        scripts.push((name, std::fs::read_to_string(path).unwrap()));
     }
     scripts
 }
 
 #[tokio::test]
-async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_digest() {
+async fn the_scripts_of_this_version_and_of_the_last_release_run_by_text_and_by_digest() {
     let redis = Redis::start().await;
     let instance = Instance::start(redis.addr(), patient()).await;
-    // The first modules sent no header, and expected no greeting.
+    // A stream without the filter's headers gets no greeting.
     let mut stream = ServiceStream::open(instance.addr, PATH, &[]).await.unwrap();
     // This key holds a string and no record, so a script that reads it answers "unreadable".
     redis.command("SET idem:text text").await;
@@ -110,10 +93,10 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
             "add this line to src/scripts.txt, and keep the others:\n{name} {digest}"
         );
 
-        // The scripts of 0.1.0 get no arguments. Later ones need a nonce and a deadline before they
-        // read the key, so they get those of a claim.
+        // A script needs a nonce and a deadline before it reads the key, so each gets the arguments
+        // of a claim.
         let digits = "0".repeat(64);
-        let claim = [
+        let arguments = [
             "7",
             "99999999999999",
             &digits,
@@ -126,15 +109,10 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
             "",
             "",
         ];
-        let arguments: &[&str] = if name.starts_with("0.1.0") {
-            &[]
-        } else {
-            &claim
-        };
 
         for call in [["EVALSHA", &digest], ["EVAL", &source]] {
             let reply = stream
-                .ask(&[&call[..], &["1", "idem:text"], arguments].concat())
+                .ask(&[&call[..], &["1", "idem:text"], &arguments].concat())
                 .await;
             // Only two scripts don't read a record.
             let expected = if name.ends_with("eviction") {
