@@ -11,9 +11,7 @@ use testkit::cli::run_in;
 use testkit::envoy::config::cluster;
 use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
-use testkit::{
-    Client, Envoy, FakeService, Protocol, Wasm, ask, new_payment, refusal, replace_text,
-};
+use testkit::{Client, Envoy, FakeService, Protocol, Wasm, ask, new_payment, refusal};
 
 use super::proxy::{Proxy, Resources};
 
@@ -191,32 +189,6 @@ async fn an_execution_listener_that_matches_routes_again_serves_only_its_own_rou
     let seen = services.payments.runs_of(&key);
     assert_eq!(seen.len(), 1);
     assert_eq!(seen[0].header("x-idempotency-execution-route-id"), None);
-}
-
-/// Gives the first route the ID of version 0.6.0, whose execution listener answers 404 for another.
-fn as_legacy(mut bootstrap: Value) -> Value {
-    let id = route_ids(&bootstrap).remove(0);
-    replace_text(&mut bootstrap, &id, "host0-route0");
-
-    // The execution listener follows the clients' one.
-    let execution = &mut bootstrap["static_resources"]["listeners"][1];
-    let manager = &mut execution["filter_chains"][0]["filters"][0]["typed_config"];
-    manager
-        .as_object_mut()
-        .unwrap()
-        .remove("local_reply_config");
-    bootstrap
-}
-
-#[tokio::test]
-async fn legacy_positional_route_ids_never_match_hashed_ids() {
-    let services = Services::start().await;
-    let payments = services.pinned(&[route("/", "payments")]);
-    let refunds = services.pinned(&[denied(route("/", "refunds"))]);
-
-    let legacy = as_legacy(payments.clone());
-    assert_refused("upgrade", &services, &legacy, &refunds).await;
-    assert_refused("rollback", &services, &payments, &as_legacy(refunds)).await;
 }
 
 /// The IDs of the routes, in the order of the file.

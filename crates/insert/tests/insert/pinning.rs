@@ -212,33 +212,24 @@ fn a_route_that_is_edited_on_both_sides_needs_a_new_id() {
 }
 
 #[test]
-fn legacy_route_ids_get_a_note() {
-    // These are IDs in the forms that earlier releases wrote.
-    for legacy_id in ["host0-route0", "route-bfff41f03939780e"] {
+fn a_route_id_of_an_unknown_form_gets_a_warning() {
+    for unknown_id in ["host0-route0", "route-bfff41f03939780e"] {
         let stale = stale_after(|bootstrap| {
             let text = bootstrap.to_string();
-            let text = text.replace(&first_id(bootstrap), legacy_id);
+            let text = text.replace(&first_id(bootstrap), unknown_id);
             *bootstrap = serde_json::from_str(&text).unwrap();
         });
 
-        assert_eq!(stale, [Severity::Note], "{legacy_id}");
+        assert_eq!(stale, [Severity::Warning], "{unknown_id}");
     }
 }
 
 #[test]
-fn a_legacy_table_id_gets_a_note() {
+fn a_generated_table_id_gets_no_finding() {
     let mut source = shop(&json!({}), &http1());
     source["header_prefix"] = json!("x-shop");
-    let current = generate(&source);
-    let legacy = current
-        .to_string()
-        .replace(&first_id(&current), "table-bfff41f03939780e");
 
-    assert_eq!(stale_after(|bootstrap| *bootstrap = current), []);
-    assert_eq!(
-        stale_after(|bootstrap| *bootstrap = serde_json::from_str(&legacy).unwrap()),
-        [Severity::Note]
-    );
+    assert_eq!(stale_after(|bootstrap| *bootstrap = generate(&source)), []);
 }
 
 /// The first ID of a route or of a table in a generated file.

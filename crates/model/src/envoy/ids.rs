@@ -18,9 +18,7 @@ use super::id_checksum;
 use super::route::{Levels, Route};
 
 const ROUTE_PREFIX: &str = "pinned-";
-const ROUTE_PREFIX_OF_0_7: &str = "route-";
 const TABLE_PREFIX: &str = "repeated-";
-const TABLE_PREFIX_OF_0_7: &str = "table-";
 
 /// The settings of a manager that its execution listener applies to a request or its response.
 const MANAGER_SETTINGS: [&str; 4] = [
@@ -56,17 +54,6 @@ pub struct RouteIds<'m> {
     manager: ConnectionManager<'m>,
     /// The hash of what the execution listener does on all routes.
     common_hash: String,
-}
-
-/// What is wrong with the ID of a route in a generated file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum IdFault {
-    /// Version 0.6.0 wrote the route's position.
-    Position,
-    /// Version 0.7.0 hashed only which requests the route takes, and where it sends them.
-    Partial,
-    /// The route or its listener was edited since.
-    Outdated,
 }
 
 /// What tells a manager from the others of its file.
@@ -122,32 +109,20 @@ impl<'m> ConnectionManager<'m> {
         hash(self.place().to_json())
     }
 
-    /// Compares a detached route of this manager with its ID.
-    pub fn id_fault(self, levels: &Levels<'_>) -> Option<IdFault> {
+    /// Whether a detached route of this manager has an ID of an unknown form, or the route or its
+    /// listener was edited since it got its ID.
+    pub fn has_outdated_id(self, levels: &Levels<'_>) -> bool {
         let [route, ..] = *levels;
         let id = Route::from(route).pinned_id().unwrap_or_default();
 
-        if id.starts_with(ROUTE_PREFIX_OF_0_7) {
-            return Some(IdFault::Partial);
-        }
         let Some(hashes) = id.strip_prefix(ROUTE_PREFIX) else {
-            return Some(IdFault::Position);
+            return true;
         };
-
-        let (_, written_checksum) = hashes.split_once('-')?;
-        (self.checksum(levels)? != written_checksum).then_some(IdFault::Outdated)
-    }
-
-    /// Whether the manager has a table's ID of version 0.7.0, which hashed only the routes.
-    pub fn has_partial_table_id(self) -> bool {
-        let is_partial = |node: &Node| {
-            node.text()
-                .is_some_and(|id| id.starts_with(TABLE_PREFIX_OF_0_7))
+        let Some((_, written)) = hashes.split_once('-') else {
+            return false;
         };
-
-        self.http_filters()
-            .iter()
-            .any(|filter| filter.carries_table_id() && filter.node().any(&is_partial))
+        self.checksum(levels)
+            .is_some_and(|checksum| checksum != written)
     }
 
     /// Returns `None` for a template, since filling it in is no edit.

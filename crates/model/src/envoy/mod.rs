@@ -94,7 +94,7 @@ pub(crate) use self::grpc_lua::without_comments;
 pub use self::guard_need::GuardNeed;
 pub use self::handover::{Endpoint, Handovers};
 pub use self::http_filter::HttpFilter;
-pub use self::ids::{IdFault, RouteIds};
+pub use self::ids::RouteIds;
 pub use self::listener::Listener;
 pub use self::matcher::{
     ConditionId, MatchInput, Matcher, OnMatch, Predicate, PredicateKind, StringMatcher,

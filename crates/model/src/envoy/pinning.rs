@@ -46,7 +46,7 @@ impl HttpFilter<'_> {
     }
 
     /// Whether the filter only writes, requires or removes the ID of a route table.
-    pub(super) fn carries_table_id(self) -> bool {
+    fn carries_table_id(self) -> bool {
         if self.package() == Some("fault") {
             return self.mentions(Pinning::ROUTE_ID_HEADER);
         }

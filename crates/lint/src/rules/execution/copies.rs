@@ -13,7 +13,7 @@ use crate::rules::listener_pair::{GENERATE, ListenerPair};
 
 pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
     let Some(table) = pair.execution.pinned_routes() else {
-        return stale::check_table_id(pair, report);
+        return;
     };
 
     for route in table.virtual_hosts().flat_map(|host| host.routes()) {

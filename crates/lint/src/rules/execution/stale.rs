@@ -7,8 +7,8 @@ use envoy_config::blocks::Pinning;
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, NodeAtPath};
 use idempotency_model::envoy::{
-    ConnectionManager, FilterPosition, HttpFilter, IdFault, Levels, Route, RouteTable,
-    SAFE_RETRIES, TRY_LIMITS, VirtualHost, safe_part_of,
+    ConnectionManager, FilterPosition, HttpFilter, Levels, Route, RouteTable, SAFE_RETRIES,
+    TRY_LIMITS, VirtualHost, safe_part_of,
 };
 use idempotency_model::paths::route_table::VisitedRoute;
 use serde_json::{Value, json};
@@ -73,24 +73,10 @@ impl<'m> Originals<'m> {
             }
         }
 
-        let manager = (main.path(), main.span());
-        match main.id_fault(&levels) {
-            Some(IdFault::Position) => {
-                let message = "the IDs of the pinned routes are their positions, so an update of the listeners can send the \
-                               requests of open connections to another route";
-                report.note(Code::ExecuteRoutes, manager, message, GENERATE);
-            }
-            Some(IdFault::Partial) => {
-                let message = "the IDs of the pinned routes leave out settings such as changes of headers, so after an update \
-                               of the listeners, the requests of open connections can meet the new route behind the old filters";
-                report.note(Code::ExecuteRoutes, manager, message, GENERATE);
-            }
-            Some(IdFault::Outdated) if !has_stale_copy => {
-                let message = "this route or its listener has changed, but not its ID, so an update of the listeners can send the \
-                               requests of open connections to the new route, past its filters";
-                report.warn(Code::ExecuteRoutes, at, message, GENERATE);
-            }
-            Some(IdFault::Outdated) | None => {}
+        if !has_stale_copy && main.has_outdated_id(&levels) {
+            let message = "this route or its listener has changed, but not its ID, so an update of the listeners can send the \
+                           requests of open connections to the new route, past its filters";
+            report.warn(Code::ExecuteRoutes, at, message, GENERATE);
         }
     }
 
@@ -188,16 +174,6 @@ fn retry_policy(levels: &Levels<'_>) -> Node {
         .or(host.get("retry_policy"))
         .cloned()
         .unwrap_or(Node::NULL)
-}
-
-/// Notes an outdated kind of ID in an execution listener that chooses the route again.
-pub fn check_table_id(pair: &ListenerPair<'_>, report: &mut Report) {
-    if pair.execution.has_partial_table_id() {
-        let message = "the ID of the route table leaves out the execution listener's filters, so after an update of the \
-                       listeners, the requests of open connections can meet its new filters behind the old ones";
-        let at = (pair.execution.path(), pair.execution.span());
-        report.note(Code::ExecuteRoutes, at, message, GENERATE);
-    }
 }
 
 /// Compares the settings and the filters that a pinned execution listener has from its manager for
