@@ -20,7 +20,7 @@ impl Finding {
     /// Gives a warning of a possible change the code for what the files can't prove, so that the
     /// user can accept it without accepting a certain change.
     pub(crate) fn mark_as_uncertain(&mut self) {
-        self.suspected_codes.push(self.code);
+        self.suspected_code = Some(self.code);
         self.code = Code::UncertainChange;
         self.needs_acceptance = true;
     }

@@ -95,7 +95,7 @@ impl Allowance {
     /// An error in the configuration can't be allowed: the filter does not load with it.
     fn has_code(&self, finding: &Finding) -> bool {
         if finding.code != Code::Config {
-            let mut codes = finding.suspected_codes.iter().chain([&finding.code]);
+            let mut codes = finding.suspected_code.iter().chain([&finding.code]);
             return codes.any(|code| code.name() == self.code);
         }
 

@@ -37,10 +37,10 @@ pub struct Finding {
     /// Whether a command that sets the filter up stops at this warning until the user accepts it.
     #[serde(skip)]
     pub needs_acceptance: bool,
-    /// The codes of the certain changes that this warning suspects. Whoever has allowed one of them
+    /// The code of the certain change that this warning suspects. Whoever has allowed that change
     /// has allowed the suspicion too.
     #[serde(skip)]
-    pub suspected_codes: Vec<Code>,
+    pub suspected_code: Option<Code>,
     /// What only `validate --against` appends to `advice`. A command that generates a file says
     /// itself what its user must accept.
     #[serde(skip)]
@@ -82,7 +82,7 @@ impl Finding {
             rule: None,
             cluster: None,
             needs_acceptance: false,
-            suspected_codes: Vec::new(),
+            suspected_code: None,
             validate_advice: "",
         }
     }

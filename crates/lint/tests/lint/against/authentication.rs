@@ -196,19 +196,18 @@ fn a_further_listener_is_quiet_if_it_finds_the_records() {
     }
 }
 
-/// Version 0.8.0 reports each change in front of the authentication as `changed-scope`, so users'
-/// files allow that code in a comment. The comment must still accept such a warning, although its
-/// code is now `changed-key`. It accepts neither a change behind the authentication nor an error.
+/// A comment that allows `changed-scope` accepts neither a change of the key nor an error.
 #[test]
-fn a_legacy_allow_comment_suppresses_a_warning_but_no_error() {
+fn an_allow_comment_suppresses_only_the_warnings_of_its_code() {
     let login = verifier(&json!({}));
     let by_email =
         verifier(&json!({ "providers": { "login": provider("a", "x-account", "email") } }));
     let key = sets("idempotency-key", "%REQ(x-key)%");
 
     // Each row has the new filters, and the finding that remains in spite of the comment.
-    let rows: [(&[&Value], &str); 3] = [
-        (&[&key, &login], ""),
+    let rows: [(&[&Value], &str); 4] = [
+        (&[&sets("authorization", "1"), &login], ""),
+        (&[&key, &login], "warning uncertain-change"),
         (&[&login, &key], "warning uncertain-change"),
         (&[&by_email], ERROR),
     ];

@@ -78,8 +78,6 @@ pub fn step(
         discovered
     ]);
     step.servers = servers(manifest, filter);
-    step.legacy_input =
-        legacy_dependency(filter, dependency, dependencies).map(|found| found.input);
 
     forget_replaced_headers(manifest, filter, dependencies);
     if let Some(dependency) = dependency {
@@ -237,22 +235,6 @@ fn add_reads(filter: &FrontFilter<'_>, dependency: Dependency, dependencies: &mu
         authorization::add_reads(filter, dependency, dependencies);
     } else {
         dependencies.add_any_part(dependency);
-    }
-}
-
-/// The dependency that version 0.8.0 assumed for this filter, and so for all filters in front of
-/// it.
-fn legacy_dependency(
-    filter: &FrontFilter<'_>,
-    dependency: Option<Dependency>,
-    dependencies: &Dependencies,
-) -> Option<Dependency> {
-    match filter.package()? {
-        "cdn_loop" | "ext_authz" | "ratelimit" | "set_filter_state" => {
-            dependencies.on_unknown_writer()
-        }
-        "header_mutation" => None,
-        _ => dependency,
     }
 }
 

@@ -110,13 +110,7 @@ pub fn compare(old: FilterPosition<'_>, new: FilterPosition<'_>, report: &mut Re
 
     for (dependency, names) in names_by_dependence.into_iter().rev() {
         if !changed_inputs.contains(&dependency.input) {
-            let named = changed.iter().filter(|step| names.contains(&&*step.name));
-            let legacy_input = named.filter_map(|step| step.legacy_input).max();
-
-            let mut finding = warning(new, dependency, &names.join(", "));
-            let worse_input = legacy_input.filter(|input| *input > dependency.input);
-            finding.suspected_codes.extend(worse_input.map(Input::code));
-            report.push(finding);
+            report.push(warning(new, dependency, &names.join(", ")));
         }
     }
 }

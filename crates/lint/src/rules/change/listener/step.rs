@@ -7,7 +7,7 @@ use idempotency_model::envoy::find_all;
 use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
 use serde_json::Value;
 
-use super::dependencies::{Dependency, Input};
+use super::dependencies::Dependency;
 
 pub struct Step {
     pub name: String,
@@ -19,9 +19,6 @@ pub struct Step {
     pub servers: BTreeSet<String>,
     /// `None` if the step is known not to matter.
     pub dependency: Option<Dependency>,
-    /// The input under which version 0.8.0 names a change of the step. That version takes each
-    /// later filter to read any part.
-    pub legacy_input: Option<Input>,
 }
 
 impl Step {
@@ -32,7 +29,6 @@ impl Step {
             settings,
             servers: BTreeSet::new(),
             dependency,
-            legacy_input: None,
         }
     }
 

@@ -101,12 +101,6 @@ pub fn list(front: &Front<'_>, mut dependencies: Dependencies) -> Vec<Step> {
         ));
     }
 
-    let mut behind = None;
-    for step in &mut steps {
-        behind = behind.max(step.legacy_input);
-        step.legacy_input = behind;
-    }
-
     steps
 }
 
