@@ -209,7 +209,7 @@ fn can_pin(inputs: Inputs<'_>, hop: &Hop<'_>) -> bool {
 
 /// Whether `execute_if` can take the condition that asks for the mark of a route.
 pub fn has_room_for_condition(config: &Config) -> bool {
-    // The limit of the module of 0.5.0, which a generated file may meet.
+    // The filter refuses a longer list.
     const MAX_CONDITIONS: usize = 4;
 
     config.execute_if.len() < MAX_CONDITIONS

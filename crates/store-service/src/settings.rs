@@ -48,7 +48,6 @@ impl Default for Limits {
         Self {
             connections: 4096,
             streams: 16_384,
-            // Version 0.2.0 sends and reads a response of up to 16 MiB in one piece.
             message_bytes: 20 << 20,
             command_bytes: 32 << 20,
             commands: 8192,

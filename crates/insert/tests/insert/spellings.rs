@@ -10,8 +10,9 @@ use crate::harness::{detached, first_route, http1, manager, protect_file, shop};
 
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 
-/// What `envoy-snippet --into` of release 0.8.0 writes for `other_spellings.yaml`.
-const LEGACY_IDS: [&str; 2] = [
+/// The IDs of `other_spellings.yaml`. If an upgrade changed them, the requests of open connections
+/// would be refused.
+const RELEASED_IDS: [&str; 2] = [
     "pinned-067c8fd964721e3f-64a222e1ba1710d9",
     "pinned-82451121fc7169ed-edbe83d22cbb9be7",
 ];
@@ -30,7 +31,7 @@ fn ids_of_routes_are_those_of_the_release_in_any_spelling() {
         .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-')
         .filter(|word| word.starts_with("pinned-"))
         .collect();
-    assert_eq!(ids, LEGACY_IDS.into());
+    assert_eq!(ids, RELEASED_IDS.into());
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Remembers under which configurations the records of a file were written, since a store key
 //! doesn't tell.
 //!
-//! The table is made at its first use. Version 0.4.0 doesn't look at it.
+//! The table is made at its first use.
 
 use super::File;
 use crate::backend::signed;

@@ -15,7 +15,7 @@ use super::volume::refuse_single_mount;
 use super::{APPLICATION_ID, File, read_mark, wal_and_shm};
 use crate::error::Error;
 
-/// Earlier versions can lose commits when two processes write.
+/// Earlier versions of SQLite can lose commits when two processes write.
 const MIN_SQLITE: i32 = 3_051_003;
 /// How long the engine waits for another process's lock. It tries again while its calls have time.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(50);

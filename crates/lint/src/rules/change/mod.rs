@@ -33,7 +33,7 @@ pub struct Version<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Store,
-    /// New records are in a format that earlier versions can't read.
+    /// New records are in a format that needs more permissions in Redis.
     Format,
     Scope,
     Namespace,

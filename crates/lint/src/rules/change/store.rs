@@ -62,10 +62,9 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
                 changes.push(Change::possible(
                     Kind::Format,
                     "store.redis.format",
-                    "a filter of version 0.2.0 or earlier can't read compact records. If such a \
-                     filter uses the same Redis, it refuses the retries of those records' requests \
-                     with 503",
-                    "first update every store service and filter, and give the Redis user the permissions for compact records",
+                    "compact records need more permissions in Redis. If the Redis user lacks them, \
+                     protected requests fail",
+                    "first give the Redis user the permissions for compact records: see docs/deploy/redis.md#permissions",
                 ));
             }
 
