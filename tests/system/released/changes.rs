@@ -42,6 +42,12 @@ const CHANGES: &[Change] = &[
     },
     Change {
         releases: &["0.11.0"],
+        fixtures: &["flags"],
+        facts: "envoy-snippet --socket ",
+        reason: "it had no effect",
+    },
+    Change {
+        releases: &["0.11.0"],
         fixtures: &["program"],
         facts: "payments keeps a failure for 86400s",
         reason: "`failed_ttl` follows a longer `record_ttl`, or a late retry would run again",

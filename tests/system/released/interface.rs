@@ -241,22 +241,6 @@ async fn the_command_prints_the_released_members_about_configurations() {
     assert!(assert_kept(NEWEST, "output", &observe).await > 100);
 }
 
-#[test]
-fn the_released_flag_socket_is_accepted_and_changes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("redis.json"), plugin(&json!({}))).unwrap();
-
-    let snippet = |more| {
-        command(
-            Build::Today,
-            folder.path(),
-            &format!("envoy-snippet redis.json {more}"),
-        )
-    };
-    let (plain, with_socket) = (snippet(""), snippet("--socket @redis"));
-    assert_eq!((with_socket.code, with_socket.text), (0, plain.text));
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_filter_has_every_released_metric() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);

@@ -90,9 +90,6 @@ pub struct Args {
     /// The Redis user. This option needs --password-file.
     #[arg(long, value_name = "NAME", requires = "password_file")]
     pub user: Option<String>,
-    /// This option has no effect, because the Redis listener has no socket.
-    #[arg(long, value_name = "PATH")]
-    pub socket: Option<String>,
     /// The path from which Envoy loads the module [default: the module beside this program, or in
     /// dist/].
     #[arg(long, value_name = "FILE")]

@@ -17,10 +17,6 @@ pub fn warn_of_unused_options(
     upstream: &Address,
     output: &Output,
 ) {
-    if args.socket.is_some() {
-        output.warn("--socket has no effect: the Redis listener has no socket");
-    }
-
     // What this kind of store can use, whether or not it was given. A link is Envoy's own
     // connection to Redis.
     let (has_address, has_login, has_tls) = match store {
