@@ -80,7 +80,6 @@ enum Command {
     ServeStore(serve_store::Args),
     Validate(validate::Args),
     Explain(explain::Args),
-    #[command(alias = "snippet")]
     EnvoySnippet(envoy_snippet::Args),
     Module(module::Args),
     Schema(schema::Args),

@@ -175,7 +175,7 @@ fn assert_envoy_accepts(file: &str, case: &str) {
 fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", &plugin("redis", DETACHED));
-    let parts = run(&["snippet", &file]).expect(0, "").out;
+    let parts = run(&["envoy-snippet", &file]).expect(0, "").out;
     let parts_file = scratch.put("parts.yaml", &parts);
 
     let checked = run(&["--json", "validate", &parts_file])

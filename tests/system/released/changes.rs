@@ -48,6 +48,12 @@ const CHANGES: &[Change] = &[
     },
     Change {
         releases: &["0.11.0"],
+        fixtures: &["output-files"],
+        facts: "snippet old.json: ",
+        reason: "the manual names the command only `envoy-snippet`",
+    },
+    Change {
+        releases: &["0.11.0"],
         fixtures: &["program"],
         facts: "payments keeps a failure for 86400s",
         reason: "`failed_ttl` follows a longer `record_ttl`, or a late retry would run again",

@@ -49,7 +49,7 @@ async fn the_subcommands_on_files_print_the_released_members() {
             "init --recipe stripe --recipe github -",
             "module module.wasm",
             "module old.json",
-            "snippet old.json",
+            "envoy-snippet old.json",
             "validate own.yaml",
             "validate new.json --against old.json",
             "validate new.json --against old.json --allow changed-scope",
@@ -189,7 +189,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
         // A start that fails prints an error.
         let nowhere = Port::new();
         let line = format!(
-            "run {places} --scope shared --redis redis://{} --password-file password",
+            "run {places} --scope shared --redis redis://{} --redis-password-file password",
             nowhere.addr()
         );
         let mut unreachable = serving::start(build, folder, &line);

@@ -57,7 +57,7 @@ options! {
         redis_user: Option<String> = text(),
 
         /// Read the Redis password from this file, instead of from REDIS_PASSWORD.
-        #[arg(long, value_name = "FILE", alias = "password-file", help_heading = REDIS_HEADING)]
+        #[arg(long, value_name = "FILE", help_heading = REDIS_HEADING)]
         redis_password_file: Option<PathBuf> = path(),
 
         /// Trust only the CAs in this PEM file.
