@@ -9,9 +9,6 @@ use testkit::exit;
 use testkit::files::read;
 use testkit::{FakeService, Port, Reply};
 
-/// The counters that 0.9.0 has added.
-const NEW_COUNTERS: [&str; 2] = ["shadow.no_key", "shadow.over_limits"];
-
 /// The filter's counters in the manual's table.
 fn documented_counters() -> Vec<String> {
     let page = read("docs/reference/shadow.md");
@@ -88,10 +85,7 @@ fn each_documented_counter_fails_the_check_unless_present_and_zero() {
     for name in documented_counters() {
         assert_count_is_named(&name);
         assert_count_can_be_accepted(&name);
-        // An older module lacks the new counters, so their absence is no finding.
-        if !NEW_COUNTERS.contains(&name.as_str()) {
-            assert_absent_or_invalid_count_is_missing(&name);
-        }
+        assert_absent_or_invalid_count_is_missing(&name);
     }
 }
 
@@ -194,14 +188,12 @@ fn the_report_shows_duplicates_requests_without_a_key_and_uptime() {
 }
 
 #[test]
-fn an_older_module_passes_and_what_it_does_not_count_is_unknown() {
-    // An older module lacks `shadow.over_limits`, and leaves `bypassed.no_key` at 0 in shadow
-    // mode.
-    let metrics = passing().replace("shadow_over_limits", "bypassed_no_key");
+fn a_number_that_the_verdict_does_not_need_is_unknown_if_the_metrics_lack_it() {
+    let metrics = passing();
 
     let report = &shadow(&metrics).expect(0, "pass").json()["proxies"][0];
     assert_eq!(report["missing"], json!([]));
-    assert_eq!(report["not_counted"], json!(NEW_COUNTERS));
+    assert_eq!(report["not_counted"], json!(["shadow.no_key"]));
     for number in ["duplicates", "without_key", "uptime_seconds"] {
         assert_eq!(report.get(number), Some(&json!(null)), "{number}");
     }

@@ -5,7 +5,6 @@
 pub const CLAIMED: &str = "shadow.executed";
 pub const CRASHES_OF_NATIVE: &str = "panics";
 pub const WITHOUT_KEY: &str = "shadow.no_key";
-const OVER_LIMITS: &str = "shadow.over_limits";
 
 /// Each counts requests that repeat an earlier one, and that would not have reached the service.
 pub const DUPLICATES: [&str; 4] = [
@@ -14,9 +13,6 @@ pub const DUPLICATES: [&str; 4] = [
     "shadow.failed_replies",
     "shadow.not_kept_replies",
 ];
-
-/// Modules before 0.9.0 lack these, and can pass without them.
-pub const OPTIONAL: [&str; 2] = [WITHOUT_KEY, OVER_LIMITS];
 
 pub struct Counter {
     pub name: &'static str,
@@ -112,10 +108,10 @@ pub const OBJECTIONS: [Counter; 12] = [
         advice: "be ready to unblock such payments, as docs/operate/resolve.md describes. If they happen \
             when your service restarts, follow docs/operate/restart.md. With `execution: detached`, a \
             client that disconnects doesn't block its payment. Such a client is then counted here only if \
-            its route still runs inline, or if the module is older than 0.9.0",
+            its route still runs inline",
     },
     Counter {
-        name: OVER_LIMITS,
+        name: "shadow.over_limits",
         under_enforce: "these requests took longer than execute_timeout, or their responses were larger \
             than 32 MiB. Both are limits of `execution: detached`. Once you enforce, the client gets 504 or \
             502, even though your service runs the request",

@@ -4,9 +4,7 @@ use serde::Serialize;
 
 use super::accepted::Accepted;
 use super::capacity::Capacity;
-use super::counters::{
-    CAPACITY, CLAIMED, CRASHES, Counter, DUPLICATES, OBJECTIONS, OPTIONAL, WITHOUT_KEY,
-};
+use super::counters::{CAPACITY, CLAIMED, CRASHES, Counter, DUPLICATES, OBJECTIONS, WITHOUT_KEY};
 use super::metrics::Metrics;
 use super::source::Source;
 
@@ -107,12 +105,11 @@ impl Report {
             Some(sum.saturating_add(metrics.get(name)?))
         });
         self.without_key = metrics.get(WITHOUT_KEY);
+        if self.without_key.is_none() {
+            self.not_counted.push(WITHOUT_KEY);
+        }
         self.uptime_seconds = metrics.uptime_seconds;
         self.capacity = Capacity::project(metrics).map(|own| own.with_shared_store(capacities));
-        self.not_counted = OPTIONAL
-            .into_iter()
-            .filter(|name| metrics.get(name).is_none())
-            .collect();
     }
 
     fn judge(&mut self, metrics: &Metrics, accepted: &Accepted) {
@@ -124,7 +121,6 @@ impl Report {
         for counter in &OBJECTIONS {
             match metrics.get(counter.name) {
                 Some(value) => self.note(counter, counter.name, value),
-                None if OPTIONAL.contains(&counter.name) => {}
                 None => self.missing.push(counter.name),
             }
         }

@@ -227,12 +227,5 @@ fn numbers(report: &Report) -> Vec<String> {
         format!("  requests without a key: {without_key}"),
     ];
     lines.extend(capacity::describe(report.capacity.as_ref()));
-    if !report.not_counted.is_empty() {
-        lines.push(format!(
-            "  not counted: {}. Modules before 0.9.0 don't have these counters, so a proxy can pass without \
-             them",
-            report.not_counted.join(", ")
-        ));
-    }
     lines
 }
