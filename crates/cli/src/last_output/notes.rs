@@ -154,16 +154,7 @@ impl Notes {
     }
 
     pub fn is_of_bootstrap(&self, bootstrap: &File) -> bool {
-        if self.bootstrap_digest == digest_of_bootstrap(bootstrap) {
-            return true;
-        }
-
-        // Version 0.9.0 noted the digest of the bytes, with either kind of line end.
-        let with_lf = String::from_utf8_lossy(&bootstrap.bytes).replace("\r\n", "\n");
-        let with_crlf = with_lf.replace('\n', "\r\n");
-        [&bootstrap.bytes, with_lf.as_bytes(), with_crlf.as_bytes()]
-            .into_iter()
-            .any(|bytes| self.bootstrap_digest == digest(bytes))
+        self.bootstrap_digest == digest_of_bootstrap(bootstrap)
     }
 }
 
