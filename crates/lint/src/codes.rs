@@ -82,8 +82,7 @@ codes! {
             serve plain HTTP with `appProtocol: http`, and target every Service of these pods.",
     }
     Capabilities = "capabilities" {
-        meaning: "`capability_restriction_config` withholds functions that the module calls. `proxy_on_done` \
-            is only a warning, and only with detached executions.",
+        meaning: "`capability_restriction_config` withholds functions that the module calls.",
         remedy: "Add them to `allowed_capabilities`. `envoy/least-privilege.yaml` has the whole list.",
     }
     ChangedCoverage = "changed-coverage" {

@@ -408,7 +408,7 @@ fn metadata_that_the_filter_does_not_read_is_an_error() {
 }
 
 #[test]
-fn only_detached_executions_need_the_capability_proxy_on_done() {
+fn a_missing_capability_is_an_error_under_either_execution() {
     let scratch = Scratch::new();
     let findings = |text: &str| {
         let report = Check::new([scratch.put("envoy.yaml", text)])
@@ -423,6 +423,6 @@ fn only_detached_executions_need_the_capability_proxy_on_done() {
     let inline = detached
         .replace(r#""execute_cluster": "idempotency-execute","#, "")
         .replace("\"detached\"", "\"inline\"");
-    assert_eq!(findings(&inline), NOTHING);
-    assert_eq!(findings(&detached), ["warning"]);
+    assert_eq!(findings(&inline), ["error"]);
+    assert_eq!(findings(&detached), ["error"]);
 }

@@ -27,9 +27,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         }
         check_failure_policy(manifest, filter, has_reader, report);
         check_environment(filter, config, report);
-        let is_detached =
-            config.execute_cluster.is_some() || config.active_rules().any(|rule| rule.is_direct);
-        check_capabilities(filter, is_detached, report);
+        check_capabilities(filter, report);
     }
 
     let Some(manager) = ConnectionManager::containing(manifest, filter) else {
@@ -102,7 +100,7 @@ fn check_path_normalization(
 /// Checks how a body reader is loaded.
 pub fn check_reader(manifest: &Manifest, reader: &Filter, report: &mut Report) {
     check_failure_policy(manifest, reader, true, report);
-    check_capabilities(reader, false, report);
+    check_capabilities(reader, report);
 }
 
 /// Warns of an upgrade whose own filter list lacks the filter. The `filters` of an upgrade replace
@@ -264,29 +262,14 @@ fn check_environment(filter: &Filter, config: &Config, report: &mut Report) {
 
 /// Reports the functions that the module needs and `allowed_capabilities` lacks. A function that
 /// Envoy withholds fails in each request, or keeps the module from loading.
-fn check_capabilities(filter: &Filter, is_detached: bool, report: &mut Report) {
-    /// Only detached executions need these, and the list that version 0.2.0 shipped lacks them.
-    const FOR_DETACHED: [&str; 1] = ["proxy_on_done"];
-
+fn check_capabilities(filter: &Filter, report: &mut Report) {
     let Some(allowed) = ModuleSettings::new(filter).allowed_capabilities() else {
         return;
     };
 
-    let (optional, missing): (Vec<&str>, Vec<&str>) = envoy_config::capabilities()
+    let missing: Vec<&str> = envoy_config::capabilities()
         .filter(|name| !allowed.contains(name))
-        .partition(|name| FOR_DETACHED.contains(name));
-
-    if !optional.is_empty() && is_detached {
-        report.warn(
-            Code::Capabilities,
-            (&filter.path, allowed.span()),
-            format!(
-                "without {}, a configuration update ends the detached executions whose clients have left",
-                optional.join(", ")
-            ),
-            "add it to allowed_capabilities",
-        );
-    }
+        .collect();
 
     if !missing.is_empty() {
         report.error(
