@@ -45,8 +45,8 @@ pub struct Projection {
 }
 
 impl Capacity {
-    /// Returns `None` if the filter has measured nothing: it is older than 0.10.0, knows neither a
-    /// quota nor its store's size, or has only just started.
+    /// Returns `None` if the filter has measured nothing: it knows neither a quota nor its store's
+    /// size, or has only just started.
     pub(super) fn project(metrics: &Metrics) -> Option<Self> {
         let count = |counter: Counter| Some(metrics.get(counter.name())? as f64);
         let positive = |gauge: Gauge| metrics.get(gauge.name()).filter(|value| *value > 0);

@@ -42,7 +42,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         refuses: &|_| None,
         question: "Remove this record, so that a retry with its key runs again?",
         batch_question: "remove them, so that retries with their keys run again?",
-        // Scripts for version 0.1.0 read this member, which warned of its near cache.
+        // The manual lists this field, so programs may read it.
         extra_fields: serde_json::json!({ "warning": null }),
         label_keys: source.label_keys(),
         rules: source.rules.as_ref(),

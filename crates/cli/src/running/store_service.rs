@@ -44,7 +44,7 @@ pub fn ask_for_digest(listen: SocketAddr) -> Result<String, String> {
     match response.headers().get(STORE_DIGEST_HEADER) {
         Some(digest) => Ok(String::from_utf8_lossy(digest.as_bytes()).into_owned()),
         None => Err(format!(
-            "the store service at {address} doesn't say which store it serves (versions before 0.10.0 never do)"
+            "the store service at {address} doesn't say which store it serves"
         )),
     }
 }

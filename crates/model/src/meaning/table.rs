@@ -401,8 +401,8 @@ pub const TABLE: &[Row] = &[
     ]),
 ];
 
-/// The user vouches for anything unknown in one of these fields by the field's name, which files
-/// and scripts for 0.6.0 have.
+/// The user vouches for anything unknown in one of these fields by the field's name. That name
+/// is in users' `vouch_for`, and the pause recognizes an unknown chooser of hosts by it.
 const VOUCHED_AS_A_WHOLE: &[&str] = &[
     "cluster_type",
     "early_header_mutation_extensions",

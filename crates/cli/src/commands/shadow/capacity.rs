@@ -7,8 +7,7 @@ use crate::capacity::format_rate;
 const UNKNOWN: &str = "  room in the store: not checked, so the verdict doesn't say whether the store is \
     large enough. The metrics show no quota or size of the store, or no traffic yet. If the proxy has only \
     just started, send some requests and check again in a few seconds. This check doesn't work with the \
-    embedded store, with a module before 0.10.0, or if the filter has no quota and can't read the store's \
-    size";
+    embedded store, or if the filter has no quota and can't read the store's size";
 const BELOW_SETTING: &str = "    a quota holds less than the value that you set, for two reasons. A record \
     counts against the quota for up to 10% longer than its TTL, and one caller may use only a share of the \
     quota";
