@@ -17,6 +17,13 @@ impl InvalidOption {
         }
     }
 
+    /// For an option that reads records, if no store is named.
+    pub fn needs_store(setting: &'static str) -> Self {
+        let why = "it can't read the records in Envoy's memory: add --store records.db. \
+            Records in memory don't move there, so retries of earlier requests run again";
+        Self::new(setting, why)
+    }
+
     pub fn on_command_line(&self) -> InputError {
         InputError(format!("{}: {}", flag_name(self.setting), self.why))
     }

@@ -135,13 +135,11 @@ impl Settings {
         let proxy = self.options.check(&self.handling)?;
 
         if !self.store.is_named() {
-            let why = "it can't read the records in Envoy's memory: add --store records.db. \
-                Records in memory don't move there, so retries of earlier requests run again";
             if proxy.console.is_some() {
-                return Err(InvalidOption::new("console", why));
+                return Err(InvalidOption::needs_store("console"));
             }
             if proxy.settle.is_some() {
-                return Err(InvalidOption::new("settle", why));
+                return Err(InvalidOption::needs_store("settle"));
             }
         }
 

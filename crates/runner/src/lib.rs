@@ -131,11 +131,11 @@ pub fn run(options: &Options, reporter: &dyn Reporter) -> Result<(), Error> {
 
     let records = |option| Records::find(option, redis, options.database(), &plugin);
     let settle = match &proxy.settle {
-        Some(endpoint) => Some(PreparedSettle::new(endpoint, records("--settle")?)?),
+        Some(endpoint) => Some(PreparedSettle::new(endpoint, records("settle")?)?),
         None => None,
     };
     let console = match proxy.console {
-        Some(address) => Some(ReservedConsole::bind(address, records("--console")?)?),
+        Some(address) => Some(ReservedConsole::bind(address, records("console")?)?),
         None => None,
     };
 

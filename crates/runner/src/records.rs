@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency_options::Database;
+use idempotency_options::{Database, InvalidOption};
 use idempotency_records::store::Store;
 
 use crate::error::Error;
@@ -20,9 +20,9 @@ pub struct Records {
 
 impl Records {
     /// Picks the store in which the records can be read, and fails if they are in Envoy's memory.
-    /// `option` is the flag that needs them, for that error.
+    /// `option` is the setting that needs them, for that error.
     pub fn find(
-        option: &str,
+        option: &'static str,
         redis: Option<&Redis>,
         database: Option<&Database>,
         plugin: &Plugin,
@@ -36,10 +36,7 @@ impl Records {
             });
         }
 
-        Err(Error::usage(format!(
-            "{option} can't read the records in Envoy's memory: add --store records.db. \
-             Records in memory don't move there, so retries of earlier requests run again"
-        )))
+        Err(InvalidOption::needs_store(option).on_command_line().into())
     }
 }
 
