@@ -2,17 +2,10 @@
 
 use idempotency::config::{Config, RecordFormat};
 use idempotency_records::session::Node;
+use idempotency_store_service::COMPACT_PROBES;
 
 use crate::error::Error;
 use crate::redis::Redis;
-
-/// The commands that only compact records need, with arguments that leave an absent key absent.
-const PROBES: [(&str, &[&str]); 4] = [
-    ("set", &["", "XX"]),
-    ("getrange", &["0", "0"]),
-    ("setrange", &["0", ""]),
-    ("strlen", &[]),
-];
 
 /// Fails if `config` writes compact records, and a primary denies what they need.
 pub fn check(redis: Option<&Redis>, config: &Config) -> Result<(), Error> {
@@ -54,20 +47,20 @@ fn compact_prefix(config: &Config) -> Option<&str> {
     (store.format == RecordFormat::Compact).then_some(&store.key_prefix)
 }
 
-/// Tries each command of `PROBES`, and returns the rights that the user lacks, in the words of `ACL
-/// SETUSER`.
+/// Tries each command of `COMPACT_PROBES`, and returns the rights that the user lacks, in the words
+/// of `ACL SETUSER`.
 fn missing_rights(node: &mut Node, prefix: &str) -> Result<Vec<String>, Error> {
     // The key has the form of a record's name, which the user's key pattern may demand, but is no
     // request's hash.
     let key = format!("{prefix}{}", "0".repeat(64));
     let replies = node.query_each(|probes| {
-        for (command, arguments) in PROBES {
+        for (command, arguments) in COMPACT_PROBES {
             probes.cmd(command).arg(&key).arg(arguments);
         }
     })?;
 
     let mut missing = Vec::new();
-    for ((command, _), answer) in PROBES.iter().zip(replies.each) {
+    for ((command, _), answer) in COMPACT_PROBES.iter().zip(replies.each) {
         // Redis checks rights first, so a redirect or a full memory means that they are granted.
         let Some(denial) = answer.err().filter(|error| error.code() == Some("NOPERM")) else {
             continue;

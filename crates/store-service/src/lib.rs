@@ -32,6 +32,7 @@ mod token;
 
 pub use self::admin::{HealthSource, serve_probes};
 pub use self::local::Local;
+pub use self::probe::COMPACT_PROBES;
 pub use self::server::{block_on, serve};
 pub use self::settings::{Limits, STORE_DIGEST_HEADER, STORE_PATH, Settings};
 pub use self::store::Store;

@@ -15,6 +15,14 @@ pub const TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_secs(2);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
+/// The commands that only compact records need, with arguments that leave an absent key absent.
+pub const COMPACT_PROBES: [(&str, &[&str]); 4] = [
+    ("set", &["", "XX"]),
+    ("getrange", &["0", "0"]),
+    ("setrange", &["0", ""]),
+    ("strlen", &[]),
+];
+
 const SCRIPT: &str = include_str!("probe.lua");
 const NO_DIGEST: &str = "0000000000000000000000000000000000000000";
 
@@ -82,9 +90,11 @@ async fn probe(state: &State, redis: &Redis, key: &str) -> Result<(), Cause> {
     ask(redis, &["EVALSHA", NO_DIGEST, "1", key]).await?;
     let reply = ask(redis, &["EVAL", SCRIPT, "1", key, "1"]).await?;
     if reply.ends_with(b"hashes\r\n") {
+        let rights = COMPACT_PROBES.map(|(command, _)| format!("+{command}"));
         log::warn!(
             "Redis: this user can't write compact records. If the filters have store.redis.format: compact, \
-             grant +set +getrange +setrange +strlen with ACL SETUSER"
+             grant {} with ACL SETUSER",
+            rights.join(" ")
         );
     }
 
