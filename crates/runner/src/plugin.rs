@@ -7,7 +7,8 @@ use envoy_config::max_client_wait;
 use envoy_config::run::{ForwardedKey, HiddenHeader};
 use idempotency::config::{Config, ConfigWarning, InFlight};
 use idempotency_lint::{
-    Code, allowed_by_comments, allowed_warnings, check_filled_in, rule_warnings, run_warnings,
+    Code, allowed_by_comments, allowed_warnings, check_filled_in, is_allowed, rule_warnings,
+    run_warnings,
 };
 use idempotency_manifest::{File, Node};
 use idempotency_options::Completed;
@@ -71,10 +72,9 @@ impl Plugin {
         let proxy = &setup.options.proxy;
         let mut accepted = allowed_by_comments(&file.bytes);
         accepted.extend_from_slice(&setup.options.allow);
-        let is_accepted = |code: &str| accepted.iter().any(|other| other == code);
 
         for found in run_warnings(file, &config, proxy.listen, &proxy.trust)? {
-            if is_accepted(found.code.name()) {
+            if is_allowed(&found, &file.name, &accepted) {
                 continue;
             }
             warnings.push(format!(
@@ -90,7 +90,9 @@ impl Plugin {
         let forwarded_key = setup.settings.forwarded_key(&config);
         let forwarded_key = forwarded_key.map_err(|error| error.on_command_line())?;
 
-        let hidden_headers = if is_accepted(Code::ScopeForgeable.name()) {
+        // The headers are hidden for all rules, so an acceptance for one place doesn't count.
+        let forgeable = Code::ScopeForgeable.name();
+        let hidden_headers = if accepted.iter().any(|code| code == forgeable) {
             Vec::new()
         } else {
             HiddenHeader::all(&config, &proxy.trust)
