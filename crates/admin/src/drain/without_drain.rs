@@ -9,15 +9,13 @@ use idempotency_manifest::{File, Node};
 use idempotency_model::envoy::Bootstrap;
 
 use super::call::Call;
-use super::work::RELEASES;
+use super::work::{CLAIMS, Missing, RELEASES, WRITES, filter_gauge};
 use crate::address::Address;
 use crate::client::Admin;
 use crate::stats::Stats;
 
 /// Short, because payments keep arriving, and there is only a moment between two of them.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
-const CLAIMS: &str = "idempotency.in_flight";
-const WRITES: &str = "idempotency.outbox";
 
 /// Fails if Envoy's `file` hides from every stop whether a payment runs.
 pub fn check_filter_is_visible(file: &File) -> Result<(), String> {
@@ -80,11 +78,8 @@ pub fn wait_for_filter(address: &Address, deadline: Instant) -> Result<(), Strin
 
 fn check_idle(stats: &Stats, harmless_writes: u64) -> Result<(), String> {
     for (gauge, allowed) in [(CLAIMS, 0), (WRITES, harmless_writes)] {
-        if !stats.names().any(|name| name.ends_with(gauge)) {
-            return Err(format!("Envoy's statistics don't include {gauge}"));
-        }
-
-        let count = stats.sum(gauge);
+        let count = filter_gauge(stats, gauge)
+            .map_err(|Missing(name)| format!("Envoy's statistics don't include {name}"))?;
         if count > allowed {
             return Err(format!("{gauge} is {count}"));
         }

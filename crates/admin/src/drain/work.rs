@@ -9,6 +9,8 @@ use crate::stats::Stats;
 const IN_LISTENER_FILTERS: &str = "downstream_pre_cx_active";
 const REQUESTS: &str = "downstream_rq_active";
 const UPGRADES: &str = "downstream_cx_upgrades_active";
+pub const CLAIMS: &str = "idempotency.in_flight";
+pub const WRITES: &str = "idempotency.outbox";
 pub const RELEASES: &str = "idempotency.outbox_releases";
 const ADMIN_SCOPES: [&str; 2] = ["listener.admin", "http.admin"];
 
@@ -38,11 +40,12 @@ pub struct Work {
 impl Work {
     /// Fails if Envoy lacks one of the statistics, which is never taken for 0.
     pub(super) fn read(stats: &Stats, plan: &Plan) -> Result<Self, Missing> {
-        let of_filter = |name: &str| {
-            if plan.has_filter && !stats.names().any(|other| other.ends_with(name)) {
-                return Err(Missing(name.to_owned()));
+        let of_filter = |name| {
+            if plan.has_filter {
+                filter_gauge(stats, name)
+            } else {
+                Ok(stats.sum(name))
             }
-            Ok(stats.sum(name))
         };
 
         let scopes = watched_scopes(stats, plan);
@@ -65,8 +68,8 @@ impl Work {
             connections,
             requests: of_requests(REQUESTS)?.saturating_sub(upgraded),
             upgraded,
-            executions: of_filter("idempotency.in_flight")?,
-            writes: of_filter("idempotency.outbox")?,
+            executions: of_filter(CLAIMS)?,
+            writes: of_filter(WRITES)?,
             releases: stats.sum(RELEASES),
             waiting: waiting.filter(|_| plan.has_filter),
             arrivals: of_connections("downstream_cx_total")?
@@ -157,6 +160,15 @@ fn watched_scopes(stats: &Stats, plan: &Plan) -> Scopes {
     Scopes {
         of_connections: with_former(&closed.of_connections, "listener.", IN_LISTENER_FILTERS),
         of_requests: with_former(&closed.of_requests, "http.", REQUESTS),
+    }
+}
+
+/// Reads a gauge of the filter, whose prefix depends on the build.
+pub fn filter_gauge(stats: &Stats, name: &str) -> Result<u64, Missing> {
+    if stats.names().any(|other| other.ends_with(name)) {
+        Ok(stats.sum(name))
+    } else {
+        Err(Missing(name.to_owned()))
     }
 }
 
