@@ -41,6 +41,8 @@ pub struct Last {
     pub store_findings: Option<Vec<String>>,
     pub admin_address: Option<Node>,
     pub config: Config,
+    /// The filter's settings, from which `config` was loaded.
+    pub json: String,
 }
 
 impl Files {
@@ -161,7 +163,7 @@ impl Last {
             let why = format!("{} is not an Envoy configuration", file.name);
             return Err(unusable(InputError(why)));
         }
-        let config = Loaded::new(&file, &plugin).map_err(unusable)?.config;
+        let Loaded { json, config } = Loaded::new(&file, &plugin).map_err(unusable)?;
 
         let manifest = file.manifest()?;
         let notes = Notes::read(&file, &manifest)?;
@@ -179,6 +181,7 @@ impl Last {
             store_findings,
             admin_address: manifest.admin_address,
             config,
+            json,
         }))
     }
 }

@@ -1,13 +1,12 @@
 //! Compares the result with the settings that `run` has noted in the store. They are all that is
 //! left to compare with if the last output is missing and no Envoy runs.
 
-use idempotency_manifest::Loaded;
 use idempotency_options::{Completed, EnvoySection};
 use idempotency_runner::Note;
 
 use crate::exit::Failure;
 use crate::generated::comparison::Comparison;
-use crate::protection::files::{Files, Last};
+use crate::protection::files::Files;
 
 /// Adds each change that would hide noted records, unless the last output has it too.
 pub fn compare_with_note(
@@ -28,8 +27,8 @@ pub fn compare_with_note(
         Ok(None) | Err(_) => return,
     };
 
-    let last = files.last.as_ref().and_then(filter_settings);
-    for finding in note.findings(&files.settings, &completed.json, last.as_deref()) {
+    let last = files.last.as_ref().map(|last| last.json.as_str());
+    for finding in note.findings(&files.settings, &completed.json, last) {
         comparison.add_unless_allowed(finding, allow);
     }
 }
@@ -42,9 +41,4 @@ fn read(section: &EnvoySection, completed: &Completed) -> Result<Option<Note>, F
     };
 
     Ok(Some(Note::read(&records, &completed.config)?))
-}
-
-fn filter_settings(last: &Last) -> Option<String> {
-    let plugin = last.file.plugin(None).ok()?;
-    Some(Loaded::new(&last.file, &plugin).ok()?.json)
 }
