@@ -71,8 +71,7 @@ filter: {}
 detached: false
 # With `detached` on a gateway: Envoy's names of the route tables that your clients reach, such as [ http.8080 ] on Istio, or
 # [ NAMESPACE/GATEWAY/LISTENER ] on Envoy Gateway. If one is wrong, the install lists the names. Requests of other tables run inline.
-# More than one table needs the module of 0.6.0 or newer. Keep the first entry first: moving it, or removing a table, ends
-# that table's running executions with 424.
+# Keep the first entry first: moving it, or removing a table, ends that table's running executions with 424.
 # Of the two names of an HTTPS listener on Istio with the Gateway API, the unused one causes a warning in istiod's log.
 routeTable: ""
 # With `detached`: true prints a line with the upstream host for each detached request, which the proxy's own access log lacks.

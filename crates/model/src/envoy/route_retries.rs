@@ -69,7 +69,6 @@ pub enum GuardGap {
     SecondFilter,
     ChangedByRoute,
     WronglyMarked,
-    OlderModule,
     /// The route is marked as guarded, and the router has no guard.
     Missing,
 }
@@ -356,7 +355,6 @@ impl GuardGap {
     pub const fn reason(self) -> &'static str {
         match self {
             Self::TrustedRetries => "a rule has trust_route_retries",
-            Self::OlderModule => "the module is of 0.5.0 or earlier",
             Self::Missing => "the router lacks it, although the route's metadata says guarded",
             Self::Hedging => "the route hedges",
             Self::PerTryTimeout => "each try has a time limit",

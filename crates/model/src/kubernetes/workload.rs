@@ -64,16 +64,6 @@ impl<'m> Workload<'m> {
         self.pod.at(&["status", "phase"]).is_some()
     }
 
-    /// The images that can bring a file into the pods: those of init containers and of volumes.
-    pub fn images_for_files(&self) -> impl Iterator<Item = &'m str> {
-        let containers = self.pod.list_at(&["spec", "initContainers"]).iter();
-        let volumes = self.pod.list_at(&["spec", "volumes"]).iter();
-
-        containers
-            .filter_map(|container| container.text_field("image"))
-            .chain(volumes.filter_map(|volume| volume.at(&["image", "reference"])?.text()))
-    }
-
     pub fn has_host_network(&self) -> bool {
         self.pod
             .at(&["spec", "hostNetwork"])

@@ -10,10 +10,6 @@
   {{- if or $values.module.url (ne ($values.module.digest | default $own) $own) (ne ($values.module.tag | default .Chart.AppVersion) .Chart.AppVersion) -}}
     without `detached`, a module of 0.11.0 or earlier lets the router retry, and the chart can't tell which one `module` names
   {{- end }}
-{{- else if eq $values.target "istio-waypoint" }}
-  {{- /* Its guard is a filter of its own, which works with any module. */}}
-{{- else if include "idempotency.olderModule" . -}}
-  {{ include "idempotency.olderModule" . }} is too old for the retry guard
 {{- else if and $ownProxy $values.checkCluster (not (include "idempotency.ownProxyHasGuard" .)) -}}
   the Gateway's EnvoyProxy lacks the retry guard of the chart's `bootstrap`
 {{- end }}
@@ -31,55 +27,6 @@
 {{- with lookup "gateway.networking.k8s.io/v1" "Gateway" (include "idempotency.gatewayNamespace" .) .Values.gateway }}
   {{- $bootstrap := (include "idempotency.envoyProxyOf" . | fromJson).bootstrap | toJson }}
   {{- if and (contains "single_attempt" $bootstrap) (contains "idempotency_bytes_sent" $bootstrap) }}true{{ end }}
-{{- end }}
-{{- end }}
-
-{{/* The tag, the address or the image that shows the module to be of 0.5.0 or earlier. A digest shows nothing. */}}
-{{- define "idempotency.olderModule" -}}
-{{- $module := .Values.module }}
-{{- $sources := list }}
-{{- if hasPrefix "file://" ($module.url | default "") }}
-  {{- $sources = include "idempotency.imagesWithModule" . | fromJsonArray }}
-{{- else if $module.url }}
-  {{- $sources = list (regexReplaceAll "^https://[^/]*|[?].*" $module.url "") }}
-{{- else if $module.tag }}
-  {{- $sources = list (print $module.repository ":" $module.tag) }}
-{{- end }}
-{{- $older := list }}
-{{- range $sources }}
-  {{- $version := regexFind "[:/-]v?0[.][0-5][.][0-9]+" . | regexFind "0.*" }}
-  {{- if and $version (ne $version $.Chart.AppVersion) }}
-    {{- $older = append $older (print "the module of " .) }}
-  {{- end }}
-{{- end }}
-{{- first $older | default "" }}
-{{- end }}
-
-{{/* The project's images in the init containers and the volumes of Istio's proxies, as JSON. */}}
-{{- define "idempotency.imagesWithModule" -}}
-{{- $images := list }}
-{{- if and .Values.checkCluster (or .Values.enabled .Release.IsInstall) }}
-  {{- range include "idempotency.proxyPods" (list . .Release.Namespace) | fromJsonArray }}
-    {{- range concat (.spec.initContainers | default list) (.spec.volumes | default list) }}
-      {{- $image := .image | default "" }}
-      {{- if kindIs "map" $image }}
-        {{- $image = $image.reference }}
-      {{- end }}
-      {{- if or (contains (print (base $.Values.module.repository) ":") $image) (contains (print (base $.Values.store.repository) ":") $image) }}
-        {{- $images = append $images $image }}
-      {{- end }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- toJson $images }}
-{{- end }}
-
-{{/* An older module refuses `execute_else`, and the proxies would answer 500. */}}
-{{- define "idempotency.checkModuleTakesTables" -}}
-{{- if and .Values.enabled .Values.detached (gt (include "idempotency.routeTables" . | fromJsonArray | len) 1) }}
-  {{- with include "idempotency.olderModule" . }}
-    {{- fail (printf "keep one name in `routeTable` until the proxies have the chart's module: %s takes only one" .) }}
-  {{- end }}
 {{- end }}
 {{- end }}
 

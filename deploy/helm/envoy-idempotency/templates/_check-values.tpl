@@ -67,7 +67,6 @@
 {{- include "idempotency.checkFilter" . }}
 {{- include "idempotency.checkGrpc" . }}
 {{- include "idempotency.checkSettle" . }}
-{{- include "idempotency.checkModuleTakesTables" . }}
 {{- end }}
 
 {{- define "idempotency.checkDetached" -}}

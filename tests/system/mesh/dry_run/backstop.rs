@@ -73,7 +73,7 @@ fn the_notes_name_a_listener_that_is_left_out(server: &ApiServer) {
 fn a_complete_backstop_gets_no_advice(server: &ApiServer) {
     let complete = values(&[HTTP, "tcp-443"]);
     let notes = server.install(TARGET, &complete).unwrap();
-    for needless in ["WARNING", "envoyGateway.backstop", "patch gateway", "0.5.0"] {
+    for needless in ["WARNING", "envoyGateway.backstop", "patch gateway"] {
         assert!(!notes.contains(needless), "{notes}");
     }
     let chart = server.render(TARGET, &complete).unwrap();

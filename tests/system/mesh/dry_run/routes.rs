@@ -140,7 +140,6 @@ fn change(name: &str, target: &str) -> Value {
         "scheme" => json!({"envoyGateway": {"scheme": "MatchBackend"}}),
         "backstop" => json!({"envoyGateway": {"backstop": ["default/eg/http"]}}),
         "digest" => json!({"module": {"digest": format!("sha256:{}", "0".repeat(64))}}),
-        "older-tag" => json!({"module": {"tag": "0.4.0"}}),
         "file" => json!({"module": {"url": "file:///module/idempotency.wasm"}}),
         other => panic!("unknown change {other}"),
     }
@@ -548,14 +547,9 @@ fn an_own_envoy_proxy_needs_the_guard_and_each_listener(server: &ApiServer) {
     assert!(notes.contains(finding), "{notes}");
 }
 
-#[test]
-fn values_that_need_the_guard_or_todays_module_are_refused_without_it() {
-    assert_grpc_on_istio_needs_the_retry_guard();
-    assert_several_route_tables_need_a_module_after_0_4_0();
-}
-
 /// `trust_route_retries` turns the guard off.
-fn assert_grpc_on_istio_needs_the_retry_guard() {
+#[test]
+fn grpc_on_istio_needs_the_retry_guard() {
     let mut grpc = json!({"detached": true, "routeTable": "http.8080", "filter": {"defaults": {"grpc": "protect"}}});
     render("istio-gateway", &grpc.to_string()).unwrap();
     deep_merge(&mut grpc, &change("trusting", "istio-gateway"));
@@ -563,19 +557,6 @@ fn assert_grpc_on_istio_needs_the_retry_guard() {
         render("istio-gateway", &grpc.to_string()),
         "istio.hasSafeRetries",
     );
-}
-
-fn assert_several_route_tables_need_a_module_after_0_4_0() {
-    let address =
-        json!({"url": "https://files.example/0.4.0/idempotency.wasm", "sha256": "0".repeat(64)});
-    for module in [json!({"tag": "0.4.0"}), address] {
-        let values =
-            json!({"detached": true, "routeTable": ["http.8080", "http.8081"], "module": module});
-        assert_refused(
-            render("istio-gateway", &values.to_string()),
-            "keep one name in `routeTable`",
-        );
-    }
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! Finds out whether a gateway's own retries can't send a claimed request twice.
 //!
 //! With detached rules, that takes two things, both of which the Helm chart sets up. Each execution
-//! listener has the retry guard. And the mark `single_attempt` lets an earlier module forbid the
+//! listener has the retry guard. And the mark `single_attempt` lets the module of 0.11.0 forbid the
 //! retries of a request that runs inline, since the control plane's router has no guard. Without
 //! such rules, it takes only the module of this release.
 
 use idempotency::config::{Config, Mode, Rule};
-use idempotency_model::envoy::{Guard, GuardGap};
+use idempotency_manifest::Node;
+use idempotency_model::envoy::{Guard, GuardGap, find_all};
 use idempotency_model::execution::ExecutionTarget;
 use idempotency_model::gateway::{
     Attachment, EnvoyPatchPolicy, EnvoyProxy, GrpcRoute, JsonPatch, ProxySettings, Route,
@@ -17,7 +18,6 @@ use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::target_proxies::TargetProxies;
 
 use super::matches::{http_rule_may_take, target_overlap};
-use super::older_module;
 
 /// The retry guard of a gateway.
 pub struct GatewayGuard<'a> {
@@ -42,16 +42,12 @@ impl<'a> GatewayGuard<'a> {
         config: &'a Config,
     ) -> Option<Self> {
         let cluster_gaps = match target_proxies {
-            // An earlier module looks for the mark only if it has `execute_if`.
+            // The module of 0.11.0 looks for the mark only if it has `execute_if`.
             _ if config.execute_if.is_empty() => {
                 gaps_of_inline_rules(index, target_proxies, config)?
             }
             TargetProxies::Istio(proxies) if guards_waypoint(index, proxies, config) => Vec::new(),
             _ if !guards_all_listeners(index, config) => return None,
-            _ if older_module::is_loaded(target_proxies) => vec![ClusterGap {
-                backend: None,
-                gap: GuardGap::OlderModule,
-            }],
             TargetProxies::Istio(proxies) if marks_routes(index, proxies) => {
                 gaps_on_istio(index, proxies)
             }
@@ -91,8 +87,7 @@ fn gaps_of_inline_rules<'m>(
     target_proxies: &TargetProxies<'_, 'm>,
     config: &Config,
 ) -> Option<Vec<ClusterGap<'m>>> {
-    if config.rules_through_listener().next().is_some() || !older_module::is_current(target_proxies)
-    {
+    if config.rules_through_listener().next().is_some() || !loads_current_module(target_proxies) {
         return None;
     }
 
@@ -106,6 +101,29 @@ fn gaps_of_inline_rules<'m>(
         }
         TargetProxies::Unknown => None,
     }
+}
+
+/// Whether the chart loads the image of this release, whose module limits the router by itself.
+/// That of 0.11.0 doesn't, and a digest shows no version.
+fn loads_current_module(target_proxies: &TargetProxies<'_, '_>) -> bool {
+    let loader = match target_proxies {
+        TargetProxies::Istio(proxies) => *proxies.resource,
+        TargetProxies::EnvoyGateway(attachment) => **attachment.policy,
+        TargetProxies::Unknown => return false,
+    };
+
+    loader.is_of_the_chart()
+        && module_url(loader.node())
+            .is_some_and(|url| url.ends_with(concat!(":", env!("CARGO_PKG_VERSION"))))
+}
+
+/// On Envoy Gateway, the user's own extensions come before the chart's.
+fn module_url(loader: &Node) -> Option<&str> {
+    if let Some(extension) = loader.list_at(&["spec", "wasm"]).last() {
+        return find_all(extension.get("code"), |source| source.text_field("url")).pop();
+    }
+
+    loader.at(&["spec", "url"])?.text()
 }
 
 fn guards_all_listeners(index: &Index<'_>, config: &Config) -> bool {

@@ -12,7 +12,6 @@ pub mod hosts;
 pub mod jwt;
 pub mod matches;
 pub mod names;
-mod older_module;
 pub mod replicas;
 pub mod retries;
 pub mod rewrites;
