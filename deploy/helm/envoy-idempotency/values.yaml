@@ -93,9 +93,8 @@ bufferBytes: 2097152
 # A new Gateway of Envoy Gateway that names the chart's EnvoyProxy from the start can skip that step.
 enabled: true
 # Compares the values with the cluster. It needs the right to read the resources that they name.
-# It also lists pods, Services, routes and traffic policies, and with `detached` Istio's extensions. For a whole Gateway
-# of Envoy Gateway, each upgrade lists routes and policies in all namespaces; with `routes`, only the first install
-# does.
+# It also lists pods, Services, routes and traffic policies, and with `detached` Istio's extensions. Except for sidecars,
+# each install and upgrade lists routes in all namespaces.
 checkCluster: true
 # Runs `idempotency validate --strict` in a Job before each install and upgrade. With `checkCluster`, the Job of a first
 # install also refuses a store that can lose records, if it reaches that store from outside the mesh.

@@ -1,6 +1,6 @@
 {{/*
 Compares the values with the cluster. A fault either fails at once, or is a finding: a first install refuses that, and an upgrade
-names it in its notes, so that what an earlier chart accepted still upgrades. The templates share a `scan`, a dict of:
+names it in its notes, so that a route which was added since blocks no upgrade. The templates share a `scan`, a dict of:
   root, lists     the root, and the linter's lists in files/checks.json
   rules, gap      the enforced rules, and why no route has the retry guard, if so
   gateway         the Gateway of the Gateway API
@@ -12,7 +12,6 @@ names it in its notes, so that what an earlier chart accepted still upgrades. Th
   findings        a sentence for each fault
   warnings        a sentence for each doubt, which a first install refuses too
   inline          the route tables that covered requests take, and that `routeTable` lacks
-  unread          what an upgrade may not look up, since a denied lookup would fail it
 */}}
 
 {{/* Runs all checks once, and leaves the result for the notes in the root's `checked`. That is empty without a cluster. */}}
@@ -22,7 +21,7 @@ names it in its notes, so that what an earlier chart accepted still upgrades. Th
   {{- $scan := dict }}
   {{- if and .Values.checkCluster (include "idempotency.hasCluster" .) }}
     {{- $scan = dict "root" . "lists" (.Files.Get "files/checks.json" | fromJson) "rules" (include "idempotency.enforcedRules" . | fromJsonArray) }}
-    {{- range list "routes" "tables" "backends" "rewrites" "findings" "warnings" "inline" "unread" }}
+    {{- range list "routes" "tables" "backends" "rewrites" "findings" "warnings" "inline" }}
       {{- $_ := set $scan . list }}
     {{- end }}
     {{- /* Switching the filter off must work whatever the cluster looks like. */}}
@@ -46,9 +45,9 @@ names it in its notes, so that what an earlier chart accepted still upgrades. Th
 {{- end }}
 {{- end }}
 
-{{/* Without a cluster, even the lookup of a list is empty. An upgrade finds its own Service, and so needs no right to list them. */}}
+{{/* Without a cluster, even the lookup of a list is empty. */}}
 {{- define "idempotency.hasCluster" -}}
-{{- if or (lookup "v1" "Service" .Release.Namespace (include "idempotency.store" .)) (lookup "v1" "Service" .Release.Namespace "") }}true{{ end }}
+{{- if lookup "v1" "Service" .Release.Namespace "" }}true{{ end }}
 {{- end }}
 
 {{/* Takes the scan, an API with a kind, and namespaces, of which "" stands for all. The resources, as JSON. The API may be missing. */}}
@@ -115,7 +114,7 @@ names it in its notes, so that what an earlier chart accepted still upgrades. Th
 {{- define "idempotency.checkSecrets" -}}
 {{- $here := .Release.Namespace }}
 {{- $redis := .Values.redis }}
-{{- $postgres := include "idempotency.postgres" . | fromJson }}
+{{- $postgres := .Values.postgres }}
 {{- $token := .Values.store.tokenSecret }}
 {{- $secrets := list
   (list $here $redis.passwordSecret.name $redis.passwordSecret.key)

@@ -24,10 +24,7 @@
   {{- $isStrict := or (include "idempotency.isWholeGateway" $scan.root) (has .metadata.namespace $namespaces) }}
   {{- if and $namespaces (eq .kind "SecurityPolicy") }}
     {{- include "idempotency.checkFields" (list $scan . "spec" .spec) }}
-    {{- /* It lists the routes of all namespaces, which an upgrade otherwise may not. */}}
-    {{- if or $isStrict $scan.root.Release.IsInstall }}
-      {{- include "idempotency.checkLateHeaders" (list $scan . $isStrict) }}
-    {{- end }}
+    {{- include "idempotency.checkLateHeaders" (list $scan . $isStrict) }}
   {{- else if $namespaces }}
     {{- include "idempotency.checkDetachedResource" (list $scan . $isStrict) }}
     {{- if contains "metadata" (toJson (dig "loadBalancer" "endpointOverride" nil .spec)) }}

@@ -1,4 +1,4 @@
-{{/* Takes the scan. Reads Envoy Gateway's resources, and has them checked. An upgrade with `routes` looks up only what 0.5.0 did. */}}
+{{/* Takes the scan. Reads Envoy Gateway's resources, and has them checked. */}}
 {{- define "idempotency.checkEnvoyGateway" -}}
 {{- $root := .root }}
 {{- $values := $root.Values }}
@@ -13,11 +13,8 @@
   {{- end }}
 {{- end }}
 {{- $isWhole := not (empty (include "idempotency.isWholeGateway" $root)) }}
-{{- $readsAll := and .rules (or $isWhole $root.Release.IsInstall) }}
-{{- if or $readsAll (and $isWhole (or $values.detached (include "idempotency.lua" $root))) }}
+{{- if or .rules (and $isWhole (or $values.detached (include "idempotency.lua" $root))) }}
   {{- include "idempotency.readUnlistedRoutes" . }}
-{{- else if .rules }}
-  {{- include "idempotency.add" (list . "unread" "HTTPRoutes outside `routes`") }}
 {{- end }}
 {{- include "idempotency.readEnvoyGatewayTables" . }}
 
@@ -29,10 +26,8 @@
   {{- end }}
 {{- end }}
 {{- $trafficPolicies := list }}
-{{- if or $readsAll $values.detached }}
+{{- if or .rules $values.detached }}
   {{- $trafficPolicies = include "idempotency.list" (concat (list . (print $api "BackendTrafficPolicy")) $namespaces) | fromJsonArray }}
-{{- else if .rules }}
-  {{- include "idempotency.add" (list . "unread" "BackendTrafficPolicies") }}
 {{- end }}
 {{- if $values.detached }}
   {{- include "idempotency.checkTablesExist" . }}
@@ -46,7 +41,7 @@
 {{- include "idempotency.checkEnvoyProxy" . }}
 
 {{- /* The routes come last, because a policy can take the guard from them. */}}
-{{- if and $readsAll (not .gap) }}
+{{- if and .rules (not .gap) }}
   {{- include "idempotency.checkPatchPolicies" . }}
 {{- end }}
 {{- range .routes }}

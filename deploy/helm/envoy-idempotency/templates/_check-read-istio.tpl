@@ -4,15 +4,11 @@
 {{- $values := $root.Values }}
 {{- $isGateway := eq $values.target "istio-gateway" }}
 {{- $isDetachedGateway := and $isGateway $values.detached }}
-{{- /* An upgrade lists only what the chart of 0.5.0 did, which refused `detached` on a waypoint. */}}
-{{- $readsAll := and .rules (or $root.Release.IsInstall (and $values.detached (not $isGateway))) }}
-{{- if and $values.gateway (or $readsAll $isDetachedGateway) }}
+{{- if and $values.gateway (or .rules $isDetachedGateway) }}
   {{- include "idempotency.readIstioHttpRoutes" . }}
-{{- else if and $values.gateway .rules }}
-  {{- include "idempotency.add" (list . "unread" "HTTPRoutes") }}
 {{- end }}
 
-{{- if or $readsAll (and $isDetachedGateway (not $values.gateway)) }}
+{{- if or .rules (and $isDetachedGateway (not $values.gateway)) }}
   {{- $services := include "idempotency.list" (list . "networking.istio.io/v1/VirtualService" "") | fromJsonArray }}
   {{- if $isGateway }}
     {{- range .pods }}
@@ -25,8 +21,6 @@
       {{- include "idempotency.readVirtualService" (list $ $service (fromJson .) dict $services) }}
     {{- end }}
   {{- end }}
-{{- else if .rules }}
-  {{- include "idempotency.add" (list . "unread" "VirtualServices") }}
 {{- end }}
 {{- end }}
 

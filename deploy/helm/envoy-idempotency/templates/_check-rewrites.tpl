@@ -35,13 +35,9 @@ The scan's `rewrites` has a mapping for each match of such a route, a dict of:
     {{- $rewrites = append $rewrites (dict "kind" $kind "to" (.replaceFullPath | default .replacePrefixMatch | default "")) }}
   {{- end }}
   {{- if and (eq $root.Values.target "envoy-gateway") (eq $route.resource.kind "HTTPRoute") (eq (dig "extensionRef" "kind" "" .) "HTTPRouteFilter") }}
-    {{- if or $root.Release.IsInstall (include "idempotency.isWholeGateway" $root) }}
-      {{- $filter := lookup "gateway.envoyproxy.io/v1alpha1" "HTTPRouteFilter" $route.resource.metadata.namespace .extensionRef.name }}
-      {{- with dig "spec" "urlRewrite" "path" "replaceRegexMatch" nil $filter }}
-        {{- $rewrites = append $rewrites (include "idempotency.regexRewrite" (list .pattern .substitution) | fromJson) }}
-      {{- end }}
-    {{- else }}
-      {{- include "idempotency.add" (list $scan "unread" "HTTPRouteFilters") }}
+    {{- $filter := lookup "gateway.envoyproxy.io/v1alpha1" "HTTPRouteFilter" $route.resource.metadata.namespace .extensionRef.name }}
+    {{- with dig "spec" "urlRewrite" "path" "replaceRegexMatch" nil $filter }}
+      {{- $rewrites = append $rewrites (include "idempotency.regexRewrite" (list .pattern .substitution) | fromJson) }}
     {{- end }}
   {{- end }}
 {{- end }}

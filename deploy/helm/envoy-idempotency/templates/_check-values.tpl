@@ -91,7 +91,7 @@
 {{/* The URLs are not checked in the schema, whose message would show a password. */}}
 {{- define "idempotency.checkRecords" -}}
 {{- $redis := .Values.redis }}
-{{- $postgres := include "idempotency.postgres" . | fromJson }}
+{{- $postgres := .Values.postgres }}
 {{- if $postgres.url }}
   {{- range $name, $value := set (deepCopy $redis) "passwordSecret" $redis.passwordSecret.name }}
     {{- if $value }}
@@ -176,10 +176,6 @@
 
 {{- define "idempotency.checkFilter" -}}
 {{- $filter := .Values.filter }}
-{{- /* Before a rollback, the operator moves the executions to idempotency.formerCluster. */}}
-{{- if and .Values.detached (eq (toString $filter.execute_cluster) (include "idempotency.execution" .)) }}
-  {{- $filter = omit $filter "execute_cluster" }}
-{{- end }}
 {{- range list "role" "body_from" "execute_cluster" "execute_if" "execute_else" }}
   {{- if hasKey $filter . }}
     {{- fail (printf "remove `filter.%s`: the chart decides it" .) }}

@@ -12,8 +12,8 @@ idempotency-execute.{{ .Release.Namespace }}.{{ .Release.Name }}
 {{- end }}
 
 {{/*
-The execution listeners, as JSON: the name, the cluster and the table of each. Only a gateway's have a table. Where the chart of
-0.5.0 had a cluster that changes in running proxies, today's has another name: see idempotency.formerCluster.
+The execution listeners, as JSON: the name, the cluster and the table of each. Only a gateway's have a table. A cluster's name
+must stay, with its suffix: an upgrade that renames the cluster would end the executions that run through it.
 */}}
 {{- define "idempotency.executions" -}}
 {{- $first := include "idempotency.execution" . }}
@@ -62,16 +62,6 @@ load_assignment:
     - endpoint:
         address:
           envoy_internal_address: { server_listener_name: {{ .name }} }
-{{- end }}
-
-{{/* The cluster of the chart of 0.5.0. It must stay exactly as it was, so that its executions outlive an upgrade. */}}
-{{- define "idempotency.formerCluster" -}}
-{{- $name := include "idempotency.execution" . }}
-{{- $cluster := include "idempotency.executionCluster" (dict "name" $name "cluster" $name) | fromYaml }}
-{{- $options := get $cluster.typed_extension_protocol_options "envoy.extensions.upstreams.http.v3.HttpProtocolOptions" }}
-{{- $_ := set $options "common_http_protocol_options" (dict "max_headers_count" 1000 "idle_timeout" "5s") }}
-{{- $_ := set $options "explicit_http_config" (dict "http2_protocol_options" dict) }}
-{{- toYaml $cluster }}
 {{- end }}
 
 {{/* Takes the root and one of the executions. */}}
@@ -292,11 +282,6 @@ access_log:
     value:
       metadata: { filter_metadata: { {{ .name }}: { execution: detached } } }
 {{- end }}
-- applyTo: CLUSTER
-  match: { context: {{ $context }} }
-  patch:
-    operation: ADD
-    value: {{- include "idempotency.formerCluster" . | nindent 6 }}
 {{- if include "idempotency.isTraced" . }}
 {{ include "idempotency.tracingPatches" . }}
 {{- end }}

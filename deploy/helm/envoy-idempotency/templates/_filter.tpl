@@ -38,7 +38,7 @@
   {{- end }}
 {{- end }}
 {{- $_ := set $config "rules" $rules }}
-{{- if and (include "idempotency.postgres" . | fromJson).url (not (hasKey $config.store.redis "timeout")) }}
+{{- if and .Values.postgres.url (not (hasKey $config.store.redis "timeout")) }}
   {{- $_ := set $config.store.redis "timeout" (include "idempotency.sqlTimeout" $config) }}
 {{- end }}
 {{- toJson $config }}
@@ -64,7 +64,7 @@
 {{/* The configuration for the record commands in the store's pods, as JSON: the filter's, with the way to the records. */}}
 {{- define "idempotency.recordsConfiguration" -}}
 {{- $redis := .Values.redis }}
-{{- $postgres := include "idempotency.postgres" . | fromJson }}
+{{- $postgres := .Values.postgres }}
 {{- $options := dict }}
 {{- if $postgres.url }}
   {{- $password := $postgres.passwordSecret }}

@@ -1,8 +1,3 @@
-{{/* The values of `postgres`, as JSON. After `helm upgrade --reuse-values` from 0.3.0, the chart's defaults for them are missing. */}}
-{{- define "idempotency.postgres" -}}
-{{- merge (deepCopy (.Values.postgres | default dict)) (dict "passwordSecret" (dict "key" "password")) | toJson }}
-{{- end }}
-
 {{/* `postgres.url`, with the files that the store's pods mount. */}}
 {{- define "idempotency.postgresUrl" -}}
 {{- $postgres := .Values.postgres }}

@@ -3,7 +3,7 @@
 {{/* The command's arguments, as JSON. */}}
 {{- define "idempotency.databaseArguments" -}}
 {{- $redis := .Values.redis }}
-{{- $password := (include "idempotency.postgres" . | fromJson).passwordSecret }}
+{{- $password := .Values.postgres.passwordSecret }}
 {{- list
   (and $redis.user (print "--redis-user=" $redis.user))
   (and $redis.cluster "--cluster")
@@ -16,7 +16,7 @@
 {{- end }}
 
 {{- define "idempotency.databaseVariables" -}}
-{{- if (include "idempotency.postgres" . | fromJson).url }}
+{{- if .Values.postgres.url }}
 - { name: IDEMPOTENCY_STORE_URL, value: {{ include "idempotency.postgresUrl" . | quote }} }
 {{- else }}
 - { name: IDEMPOTENCY_REDIS_URL, value: {{ quote .Values.redis.url }} }
@@ -29,7 +29,7 @@
 
 {{/* The Secret of each volume, as JSON. Its name is empty if the volume isn't needed. */}}
 {{- define "idempotency.databaseSecrets" -}}
-{{- $postgres := include "idempotency.postgres" . | fromJson }}
+{{- $postgres := .Values.postgres }}
 {{- if $postgres.url }}
   {{- dict "ca" $postgres.caSecret "client" $postgres.clientSecret "password" $postgres.passwordSecret.name | toJson }}
 {{- else }}
@@ -38,7 +38,7 @@
 {{- end }}
 
 {{- define "idempotency.databaseMounts" -}}
-{{- $folder := ternary "/etc/redis" "/etc/postgres" (empty (include "idempotency.postgres" . | fromJson).url) }}
+{{- $folder := ternary "/etc/redis" "/etc/postgres" (empty .Values.postgres.url) }}
 {{- range $volume, $secret := include "idempotency.databaseSecrets" . | fromJson }}
 {{- if $secret }}
 - { name: {{ $volume }}, mountPath: {{ $folder }}/{{ $volume }}, readOnly: true }
@@ -55,7 +55,7 @@
 {{- range $volume, $secret := include "idempotency.databaseSecrets" . | fromJson }}
 {{- if and $secret (eq $volume "password") }}
 {{- /* The Secret of an operator such as CloudNativePG has further keys. */}}
-{{- $key := quote (include "idempotency.postgres" $ | fromJson).passwordSecret.key }}
+{{- $key := quote $.Values.postgres.passwordSecret.key }}
 - { name: password, secret: { secretName: {{ quote $secret }}, items: [ { key: {{ $key }}, path: {{ $key }} } ] } }
 {{- else if $secret }}
 - { name: {{ $volume }}, secret: { secretName: {{ quote $secret }} } }

@@ -1,6 +1,6 @@
 {{- $name := include "idempotency.store" . }}
 {{- $redis := .Values.redis }}
-{{- $postgres := include "idempotency.postgres" . | fromJson }}
+{{- $postgres := .Values.postgres }}
 {{- $store := .Values.store }}
 {{- $hasSidecar := include "idempotency.storeHasSidecar" . -}}
 apiVersion: apps/v1

@@ -172,6 +172,7 @@ fn values_that_would_detach_nothing_or_load_no_module_are_refused() {
         ("envoy-gateway", r#"{"detached": true}"#, "such as default/eg/http"),
         ("istio-sidecar", r#"{"detached": true, "routeTable": "http.80"}"#, "remove `routeTable`"),
         ("istio-gateway", r#"{"detached": true, "detachedDirect": ["a.b.c"]}"#, "remove `detachedDirect`"),
+        ("istio-sidecar", r#"{"detached": true, "filter": {"execute_cluster": "idempotency-execute.default.idempotency"}}"#, "remove `filter.execute_cluster`"),
         ("istio-sidecar", r#"{"filter": {"execute_if": []}}"#, "remove `filter.execute_if`"),
         ("envoy-gateway", file, "can't load a file"),
         ("istio-gateway", r#"{"module": {"url": "file://idempotency.wasm"}}"#, "as file:///PATH"),

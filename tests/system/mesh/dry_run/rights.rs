@@ -1,9 +1,10 @@
-//! The chart's checks need no rights beyond the namespaces that they look at.
+//! The checks of sidecars need no rights beyond their namespace. Those of other targets list routes
+//! everywhere, and fail if they may not.
 //!
 //! The server has a release, a gateway's pod `ingress`, and the Gateway `eg`. The user `team` owns
 //! two namespaces, and may read the classes of Gateways, but nothing else of the cluster.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::api_server::ApiServer;
 use super::helm::assert_refused;
@@ -11,10 +12,10 @@ use super::routes::server_with_release;
 
 /// The steps share one API server.
 #[test]
-fn the_owner_of_the_namespaces_installs_sidecars_and_upgrades_any_target() {
+fn the_owner_of_the_namespaces_installs_sidecars_and_needs_more_rights_for_other_targets() {
     let server = server_with_release();
     grant_the_team_its_rights(&server);
-    assert_an_upgrade_skips_checks_that_need_more_rights(&server);
+    assert_an_upgrade_skips_no_check_unless_told_to(&server);
     assert_a_first_install_of_sidecars_runs_its_checks(&server);
 }
 
@@ -31,31 +32,30 @@ fn grant_the_team_its_rights(server: &ApiServer) {
     }
 }
 
-fn assert_an_upgrade_skips_checks_that_need_more_rights(server: &ApiServer) {
+fn assert_an_upgrade_skips_no_check_unless_told_to(server: &ApiServer) {
     server.apply(&[json!({
         "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute",
         "metadata": {"name": "payments"}, "spec": {"parentRefs": [{"name": "eg"}], "rules": [{}]},
     })]);
 
-    // An upgrade leaves out the checks that need more rights, and says so.
-    let detached = r#"{"routes": ["payments"], "detached": true, "routeTable": "default/eg/http"}"#;
-    for (target, values) in [
-        ("istio-gateway", "{}"),
-        ("istio-waypoint", "{}"),
+    let detached =
+        json!({"routes": ["payments"], "detached": true, "routeTable": "default/eg/http"});
+    for (target, mut values) in [
+        ("istio-gateway", json!({})),
+        ("istio-waypoint", json!({})),
         ("envoy-gateway", detached),
     ] {
-        let notes = server
-            .dry_run_as("team", "upgrade", target, values)
-            .unwrap();
-        assert!(notes.contains("Not checked, because an upgrade"), "{notes}");
+        let upgrade =
+            |values: &Value| server.dry_run_as("team", "upgrade", target, &values.to_string());
+        assert_refused(upgrade(&values), "cannot list resource");
+
+        values["checkCluster"] = json!(false);
+        let notes = upgrade(&values).unwrap();
+        assert!(notes.contains("not compared with the cluster"), "{notes}");
     }
 }
 
 fn assert_a_first_install_of_sidecars_runs_its_checks(server: &ApiServer) {
-    // Without the store's Service, the chart takes the run for a first install.
-    server
-        .kubectl(&["delete", "service", "idempotency-store"], "")
-        .unwrap();
     let install = |values| server.dry_run_as("team", "template", "istio-sidecar", values);
     // The sidecar's example selects `app: payments`, which no pod has yet.
     assert_refused(install("{}"), "nothing would be protected");

@@ -100,19 +100,6 @@ impl Case {
         values[name] = value;
         values.to_string()
     }
-
-    /// Whether an upgrade reads the resource of the finding. It may need no more rights than the
-    /// chart 0.5.0 did, so it reads only what that version read, unless that refused these values.
-    fn is_read_by_an_upgrade(&self) -> bool {
-        let is_whole_gateway =
-            self.values["routes"] == json!([]) && self.values["grpcRoutes"].is_null();
-        let is_detached = self.values["detached"] == true;
-
-        let is_outside_routes =
-            self.target == "envoy-gateway" && self.finding.unwrap().starts_with("bypassed@");
-
-        is_whole_gateway || (is_detached && !is_outside_routes)
-    }
 }
 
 /// The values that a name after `+` lays over a case's setup.
@@ -395,14 +382,7 @@ fn an_upgrade_warns(server: &ApiServer, case: &Case, finding: &str) {
     let notes = server
         .install(case.target, &case.values.to_string())
         .unwrap();
-    if case.is_read_by_an_upgrade() {
-        assert!(notes.contains(finding), "{notes}");
-    } else {
-        assert!(
-            notes.contains("Not checked") && !notes.contains(finding),
-            "{notes}"
-        );
-    }
+    assert!(notes.contains(finding), "{notes}");
 }
 
 /// A resource named `refunds` in the namespace `team`.
