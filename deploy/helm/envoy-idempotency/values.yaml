@@ -61,8 +61,8 @@ redis:
   minReplicas: 0
 
 # Any settings of the filter, in snake_case. The chart sets `defaults.on_abandoned: retain`, the way to the store and
-# `body_from`. `rules` come before those of `paths`. It also sets `store.redis.format: compact`: choose `hash` while a filter
-# of version 0.2.0 or earlier uses the same records. `store.redis` also applies to PostgreSQL, for which its `timeout` is 4s.
+# `body_from`. `rules` come before those of `paths`. It also sets `store.redis.format: compact`.
+# `store.redis` also applies to PostgreSQL, for which its `timeout` is 4s.
 filter: {}
 # true finishes a request whose client has left, and lets a retry wait for the response.
 # Each may take 30s: `execute_timeout` and `wait_timeout` in `filter.defaults`. The request keeps its headers, including

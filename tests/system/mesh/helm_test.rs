@@ -98,8 +98,7 @@ fn without_a_request_or_without_the_filter_the_test_fails_with_advice() {
 #[test]
 fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
     for target in TARGETS {
-        // `waitSeconds` is absent, as after `--reuse-values` from an older release, so the wait has
-        // its default of 240 seconds.
+        // A null removes `waitSeconds`, and the wait still has its default of 240 seconds.
         let values = json!({"verify": {"secret": "request", "waitSeconds": null, "podLabels": {"sidecar.istio.io/inject": "true"}}});
         let rendered = resources(target, &values.to_string());
         let [.., service, pod, verify] = test_hooks(&rendered)[..] else {

@@ -80,7 +80,7 @@ impl RetryControl<'_> {
             Self::Guard(_) if is_marked && retries.retries_unsafe_resets() => {
                 Mechanism::Defeated(GuardGap::WronglyMarked)
             }
-            // The module of 0.5.0 would overwrite the state by which both know a claimed request.
+            // It overwrites the log line, one of the states by which both know a claimed request.
             Self::Guard(_) | Self::SingleAttempt(_) if has_second_filter => {
                 Mechanism::Defeated(GuardGap::SecondFilter)
             }

@@ -187,8 +187,8 @@ impl<'m> RouteRetries<'m> {
     /// Returns the first reason why the retry guard may not cover these retries, or `None` if it
     /// covers them.
     pub(super) fn guard_gap(&self, config: &Config) -> Option<GuardGap> {
-        // With `trust_route_retries`, version 0.5.0 of the module releases the key if a try is
-        // reset and its retry finds no healthy host.
+        // Such a rule assumes that no earlier attempt has run, so a failed connection can release
+        // its key.
         if config.enforced_rules().any(|rule| rule.trust_route_retries) {
             return Some(GuardGap::TrustedRetries);
         }

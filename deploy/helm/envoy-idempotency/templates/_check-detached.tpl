@@ -1,8 +1,8 @@
 {{/* Refuses `detached` where a request would lose its caller, a limit or its backend. `idempotency validate` looks for the same in files. */}}
 
 {{/*
-Takes the scan, a resource, whether to be strict, and what a detached request would lose. A strict check also fails an upgrade, so
-only what the chart of 0.6.0 refused may be strict. Any other loss is a finding.
+Takes the scan, a resource, whether to be strict, and what a detached request would lose. A strict check also fails an upgrade, and
+`allowWarnings` can't accept it, so it is for the routes that the values name. Any other loss is a finding.
 */}}
 {{- define "idempotency.addLoss" -}}
 {{- $resource := index . 1 }}

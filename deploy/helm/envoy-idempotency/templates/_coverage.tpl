@@ -102,7 +102,7 @@ Takes a group. The requests with a key whose host or path a service may read as 
 {{- $matchers := list }}
 {{- range .paths }}
   {{- if .regex }}
-    {{- /* The module's `narrow_path`. That of 0.6.0 covers no more, and lets the rest pass. */}}
+    {{- /* The module's `narrow_path`. */}}
     {{- $lenient := printf "(?i:%s%s)/?" .regex (ternary "{0,1}" "" (hasSuffix "/" .regex)) }}
     {{- $matchers = append $matchers (dict "safe_regex" (dict "regex" (ternary $lenient .regex $isLenient))) }}
   {{- else }}

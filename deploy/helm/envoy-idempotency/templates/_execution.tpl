@@ -69,7 +69,7 @@ load_assignment:
 {{- $root := first . -}}
 {{- $execution := last . -}}
 {{- $target := $root.Values.target -}}
-{{- /* The route of a sidecar or a waypoint is the chart's own, and has no retries or redirects. Their listener stays as released. */ -}}
+{{- /* The route of a sidecar or a waypoint is the chart's own, and has no retries or redirects. */ -}}
 {{- $isGateway := hasSuffix "-gateway" $target -}}
 {{- $redirects := ternary "%FILTER_STATE(num_internal_redirects:PLAIN)%" "%REQ(x-envoy-original-url)%" $isGateway -}}
 name: {{ $execution.name }}

@@ -67,7 +67,7 @@ envoy-idempotency/namespace: {{ .Release.Namespace | quote }}
 {{- merge $own .Values.verify.podLabels $mesh | toYaml }}
 {{- end }}
 
-{{/* How long `helm test` waits for the proxies. With `--reuse-values`, the value may be absent. */}}
+{{/* How long `helm test` waits for the proxies. A null removes Helm's default, and must not switch the wait off. */}}
 {{- define "idempotency.waitSeconds" -}}
 {{ ternary 240 .Values.verify.waitSeconds (kindIs "invalid" .Values.verify.waitSeconds) | int }}
 {{- end }}

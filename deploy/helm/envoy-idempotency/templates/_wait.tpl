@@ -41,7 +41,7 @@ spec: {{- include "idempotency.envoyFilterTarget" . | trim | nindent 2 }}
 {{- $outsideMesh := dict "sidecar.istio.io/inject" "false" "istio.io/dataplane-mode" "none" }}
 {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" (include "idempotency.testPodDeletion" .) }}
 ---
-# Lists the proxies' pods in DNS, so that the wait needs no API token. As a hook, it asks no further right of an upgrade.
+# Lists the proxies' pods in DNS, so that the wait needs no API token. As a hook, only `helm test` creates it.
 apiVersion: v1
 kind: Service
 metadata:

@@ -52,7 +52,7 @@ fn the_notes_name_the_gaps(server: &ApiServer) {
     a_complete_backstop_gets_no_advice(server);
 }
 
-/// The list is empty, or absent as after an upgrade with `--reuse-values`.
+/// The list is empty, or a null has removed it.
 fn the_notes_warn_of_no_backstop(server: &ApiServer) {
     for values in [&values(&[]), r#"{"envoyGateway": {"backstop": null}}"#] {
         let notes = server.install(TARGET, values).unwrap();
