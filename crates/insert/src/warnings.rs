@@ -51,7 +51,7 @@ impl Harm {
             | Code::OverloadManager | Code::PatchTarget | Code::PolicyConflict | Code::ReaderBetween
             | Code::ReaderMissing | Code::ReaderOrder | Code::ReaderSelection | Code::ReaderUnused
             | Code::RecordFormat | Code::RedisCluster | Code::RedisFailover | Code::RedisLinkFraming
-            | Code::RedisLinkListener | Code::RedisLinkOld | Code::RedisLinkTcp
+            | Code::RedisLinkListener | Code::RedisLinkTcp
             | Code::RedisOpTimeout | Code::RedisPassword | Code::RedisSocket | Code::RedisUpstream
             | Code::RedisUrl | Code::RefusedStreams | Code::RemoteModule | Code::Rollout
             | Code::RouteRetries | Code::RouteRule | Code::RuleHosts | Code::RuleNotBefore

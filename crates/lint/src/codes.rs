@@ -563,11 +563,6 @@ codes! {
         remedy: "Compare the listener with `envoy/redis.yaml`, or print its parts with `idempotency \
             envoy-snippet`.",
     }
-    RedisLinkOld = "redis-link-old" {
-        meaning: "The Redis listener uses the deprecated role `request_end_hold`.",
-        remedy: "Upgrade the module of every Envoy. Then replace the listener and its clusters with those of \
-            `envoy/redis.yaml`.",
-    }
     RedisLinkTcp = "redis-link-tcp" {
         meaning: "The cluster that leads to the Redis listener doesn't send the stream as TCP.",
         remedy: "Take `upstream_config` from the cluster `redis-link` in `envoy/redis.yaml`.",

@@ -278,7 +278,6 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
     envoy_gateway::check_patch_names(manifest, &mut report);
     istio::check_waypoint_context(manifest, &mut report);
     control_planes::check(manifest, &loaded, &mut report);
-    link::warn_of_old_link(manifest, &mut report);
 
     report
 }

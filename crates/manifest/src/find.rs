@@ -21,9 +21,6 @@ use crate::unreadable::{self, Unreadable};
 pub struct Manifest {
     pub kind: FileKind,
     pub filters: Vec<Filter>,
-    /// The instances of the module with the role `request_end_hold`. Version 0.1.0 had them in the
-    /// link, the listener that passes commands on to Redis.
-    pub link_filters: Vec<Filter>,
     /// The instances of the module that copy bodies for a filter.
     pub readers: Vec<Filter>,
     pub chains: Vec<Chain>,
@@ -118,10 +115,7 @@ impl Manifest {
 
     /// All instances of the module, whatever their role.
     pub fn instances(&self) -> impl Iterator<Item = &Filter> {
-        self.filters
-            .iter()
-            .chain(&self.readers)
-            .chain(&self.link_filters)
+        self.filters.iter().chain(&self.readers)
     }
 
     pub fn resources_by_kind(&self, kind: &str) -> impl Iterator<Item = &NodeAtPath> {
@@ -327,7 +321,7 @@ impl Manifest {
     }
 
     /// Completes the filters once all documents are read: places ECDS filters in the chains that
-    /// refer to them, applies patches, and moves link filters and body readers to their own lists.
+    /// refer to them, applies patches, and moves body readers to their own list.
     fn resolve_filters(&mut self) {
         for filter in &mut self.filters {
             if filter.chain.is_none()
@@ -340,10 +334,6 @@ impl Manifest {
 
         mesh::apply_patches(&self.resources, &mut self.filters);
 
-        self.link_filters = self
-            .filters
-            .extract_if(.., |filter| filter.plugin.has_link_role())
-            .collect();
         self.readers = self
             .filters
             .extract_if(.., |filter| filter.is_reader())

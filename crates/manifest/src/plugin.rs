@@ -328,13 +328,6 @@ impl Plugin {
         wide_maps
     }
 
-    /// Whether the configuration is exactly `{"role": "request_end_hold"}`. Version 0.1.0 loaded
-    /// the module with it in the link, the listener that passes commands on to Redis.
-    pub(super) fn has_link_role(&self) -> bool {
-        let json = serde_json::from_slice::<serde_json::Value>(&self.json);
-        json.is_ok_and(|json| json == serde_json::json!({ "role": "request_end_hold" }))
-    }
-
     fn has(&self, path: &str) -> bool {
         self.tree
             .as_ref()
@@ -363,12 +356,11 @@ impl Plugin {
     }
 }
 
-/// Guesses from its words whether a configuration belongs to this filter, to its body reader, or to
-/// the Redis link of version 0.1. The text need not be valid JSON.
+/// Guesses from its words whether a configuration belongs to this filter or to its body reader. The
+/// text need not be valid JSON.
 pub fn looks_like_our_config(configuration: &[u8]) -> bool {
     let text = String::from_utf8_lossy(configuration);
-    text.contains("request_end_hold")
-        || (text.contains("role") && text.contains("body_reader"))
+    (text.contains("role") && text.contains("body_reader"))
         || (text.contains("\"rules\"")
             && (text.contains("\"store\"") || text.contains("\"scope\"")))
 }

@@ -259,7 +259,7 @@ mod tests {
         "enforce",
         "shadow",
         "wait",
-        "request_end_hold",
+        "body_reader",
         "redis-link",
         "uuid",
         "https://a/",

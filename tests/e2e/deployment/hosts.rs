@@ -1,5 +1,5 @@
-//! How the Wasm module and the native one take a new configuration, run the files of old releases,
-//! and refuse gRPC.
+//! How the Wasm module and the native one take a new configuration, run the files of the last
+//! release, and refuse gRPC.
 //!
 //! The tests replace the configuration by ECDS, from a file. Each version has a different replay
 //! header, such as `x-second`, which shows the version that answered.
@@ -216,93 +216,6 @@ async fn the_released_capabilities_are_enough() {
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     assert_runs_once(&envoy, &service, "/pay").await;
     envoy.assert_sound().await;
-}
-
-/// The file for Redis of version 0.1.0, with a route `/link` that leads straight to its link.
-fn with_link_of_0_1(service: &FakeService, redis: &Redis) -> Value {
-    let mut bootstrap = merge::parse_yaml(include_str!("old-link.yaml"));
-    move_cluster(&mut bootstrap, "payments", service.addr());
-    move_cluster(&mut bootstrap, "redis", redis.addr());
-    // The link's socket gets a name that no other test uses.
-    replace_text(
-        &mut bootstrap,
-        "@idempotency-redis",
-        &format!("@idempotency-{}", unique_key()),
-    );
-    // A busy machine needs longer timeouts.
-    replace_text(
-        &mut bootstrap,
-        "\"timeout\": \"250ms\"",
-        "\"timeout\": \"8s\"",
-    );
-    replace_text(&mut bootstrap, "0.1s", "3s");
-
-    // This route sends what a filter of version 0.1 sends.
-    let routes = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/route_config/virtual_hosts/0/routes";
-    let to_link = json!({"match": {"path": "/link"}, "route": {"cluster": "redis-link"},
-        "metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
-    bootstrap
-        .pointer_mut(routes)
-        .unwrap()
-        .as_array_mut()
-        .unwrap()
-        .insert(0, to_link);
-    bootstrap
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_link_of_version_0_1_works_with_a_warning() {
-    let (service, redis) = (FakeService::start().await, Redis::start().await);
-    // The link cuts the commands for these responses, and their replies, into several pieces.
-    service.respond(
-        "/large",
-        Reply::ok((0..200_000).map(|at| (at % 251) as u8).collect::<Vec<_>>()),
-    );
-
-    let bootstrap = with_link_of_0_1(&service, &redis);
-    let envoy = Envoy::shipped(bootstrap).native(false).start().await;
-    assert!(envoy.log_contains("the role request_end_hold is deprecated"));
-
-    assert_protects_twenty_payments_at_once(&envoy, &service).await;
-    assert_the_link_answers_raw_commands(&envoy).await;
-    envoy.assert_sound().await;
-}
-
-async fn assert_protects_twenty_payments_at_once(envoy: &Envoy, service: &FakeService) {
-    all_at_once(["/pay", "/large"].repeat(10).into_iter().map(async |path| {
-        let (key, request) = new_payment(path);
-        let first = ask(envoy, Protocol::Http1, &request).await;
-        let retry = ask_until_decided(envoy, Protocol::Http1, &request).await.0;
-        assert!(
-            first.ran() && retry.replays(&first),
-            "{path}: {}, then {}",
-            first.status,
-            retry.status
-        );
-        assert_eq!(service.executions_of(&key), 1, "{path}");
-    }))
-    .await;
-    assert!(
-        !envoy.log_contains("Redis: operations failed"),
-        "{}",
-        envoy.log_text()
-    );
-}
-
-/// The filter of version 0.1 sent Redis commands as a request's body. These are `INCR n` and
-/// `QUIT`.
-async fn assert_the_link_answers_raw_commands(envoy: &Envoy) {
-    let commands = "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n*1\r\n$4\r\nQUIT\r\n";
-    assert_eq!(
-        ask(
-            envoy,
-            Protocol::Http1,
-            &Request::post("/link").body(commands)
-        )
-        .await
-        .text(),
-        ":1\r\n+OK\r\n"
-    );
 }
 
 /// `make test-repeats` also runs these tests with the native module.

@@ -58,6 +58,24 @@ const CHANGES: &[Change] = &[
         facts: "payments keeps a failure for 86400s",
         reason: "`failed_ttl` follows a longer `record_ttl`, or a late retry would run again",
     },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["codes"],
+        facts: "--allow redis-link-old: ",
+        reason: "the module refuses the role `request_end_hold`, which no shipped file has",
+    },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["configurations"],
+        facts: "fuzz/corpus/config/role is free of ",
+        reason: "the module refuses the role `request_end_hold`, which no shipped file has",
+    },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["configurations"],
+        facts: "fuzz/corpus/config/leading_line_feed is free of ",
+        reason: "the module refuses the role `request_end_hold`, which no shipped file has",
+    },
 ];
 
 /// Asserts that [`CHANGES`] names exactly the facts that a fixture has `lost`.

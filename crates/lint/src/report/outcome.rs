@@ -27,7 +27,6 @@ pub struct FileOutcome {
     /// Errors, warnings and notes, in this order.
     pub findings: Vec<Finding>,
     pub filters: Vec<FilterSummary>,
-    pub link_filters: usize,
     pub body_readers: usize,
     /// Whether a file in one of this file's groups leaves the protection uncertain.
     pub is_group_uncertain: bool,
@@ -112,12 +111,6 @@ impl Outcome {
         for filter in filters {
             if let Some(file) = home_file(&filter.path) {
                 self.record_filter(group, file, filter);
-            }
-        }
-
-        for link_filter in &group.manifest.link_filters {
-            if let Some(file) = home_file(&link_filter.path) {
-                self.update_file(file, |file| file.link_filters += 1);
             }
         }
 

@@ -41,7 +41,8 @@ fn file_to_json(file: &FileOutcome) -> serde_json::Value {
     json!({
         "file": file.name,
         "filters": file.filters,
-        "link_filters": file.link_filters,
+        // The field is stable, and the link to Redis has no instance of the module.
+        "link_filters": 0,
         "body_readers": file.body_readers,
         "errors": file.count(Severity::Error),
         "warnings": file.count(Severity::Warning),

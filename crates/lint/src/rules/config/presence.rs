@@ -28,11 +28,6 @@ pub fn check_filter(
                           root_id or module; give a file of routes together with the file that loads the filter";
 
     let manifest = &group.manifest;
-    // The bare configuration of a helper filter in the Redis listener of version 0.1.0.
-    let is_link_plugin = manifest
-        .link_filters
-        .iter()
-        .any(|filter| filter.host == Host::None);
 
     // A reader's filter may be in a file that was not given. It must be beside the reader only if
     // the files show all that a request passes, or are the whole set and have no filter.
@@ -40,10 +35,7 @@ pub fn check_filter(
         let is_in_whole_set = reader.host != Host::None && !other_group_has_filter && !is_separate;
         reader.host == Host::EnvoyGateway || manifest.is_closed || is_in_whole_set
     };
-    if !manifest.filters.is_empty()
-        || is_link_plugin
-        || !manifest.readers.iter().all(needs_filter_beside)
-    {
+    if !manifest.filters.is_empty() || !manifest.readers.iter().all(needs_filter_beside) {
         return;
     }
 

@@ -6,9 +6,7 @@
 
 use idempotency::config::RedisConfig;
 use idempotency_manifest::{Filter, Host, Manifest, Span};
-use idempotency_model::envoy::{
-    Address, Cluster, ConnectionManager, HttpFilter, Listener, RedisProxy, RouteTable, VirtualHost,
-};
+use idempotency_model::envoy::{Address, Cluster, Listener, RedisProxy};
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -103,12 +101,7 @@ fn check_internal_link(
 ) {
     let at = (cluster.path(), target_span);
     check_extension(manifest, at, report);
-
-    let old_link =
-        Listener::named(manifest, target).and_then(|listener| old_link_manager(manifest, listener));
-    if old_link.is_none() {
-        check_transport(cluster, report);
-    }
+    check_transport(cluster, report);
 
     let Some(listener) = Listener::named(manifest, target) else {
         let meant = did_you_mean(target, Listener::all(manifest).map(Listener::name));
@@ -129,10 +122,6 @@ fn check_internal_link(
     }
 
     check_direction(listener, report);
-    if let Some(manager) = old_link {
-        check_old_link(manifest, manager, redis, report);
-        return;
-    }
 
     let Some(proxy) = listener.redis_proxy() else {
         let message = format!("{target} has no redis_proxy filter");
@@ -161,96 +150,6 @@ pub fn report_missing_cluster(
         redis.cluster
     );
     report.add_missing(manifest, Code::RedisCluster, at, message, advice);
-}
-
-pub fn warn_of_old_link(manifest: &Manifest, report: &mut Report) {
-    if let Some(filter) = manifest.link_filters.first() {
-        report.warn(
-            Code::RedisLinkOld,
-            (&filter.path, filter.plugin.span_at("role")),
-            "the role request_end_hold belongs to the Redis listener of version 0.1.0, which needs one more VM and a socket",
-            format!("replace that listener once every Envoy has a newer module; {SEE}"),
-        );
-    }
-}
-
-/// The listener's connection manager, if it has the filters of the link of version 0.1.0.
-fn old_link_manager<'m>(
-    manifest: &'m Manifest,
-    listener: Listener<'_>,
-) -> Option<ConnectionManager<'m>> {
-    ConnectionManager::from_listener(manifest, listener)
-        .filter(|manager| count_link_filters(manifest, *manager) > 0)
-}
-
-/// Counts the filters with the role `request_end_hold`, which only the link of version 0.1.0 has.
-fn count_link_filters(manifest: &Manifest, manager: ConnectionManager<'_>) -> usize {
-    let names = manager
-        .http_filters()
-        .into_iter()
-        .filter_map(HttpFilter::name);
-    names
-        .filter(|name| {
-            manifest
-                .link_filters
-                .iter()
-                .any(|filter| filter.name == *name)
-        })
-        .count()
-}
-
-/// Follows the link of version 0.1.0: two filters, a route to a cluster, a Unix socket, and
-/// `redis_proxy`.
-fn check_old_link(
-    manifest: &Manifest,
-    manager: ConnectionManager<'_>,
-    redis: &RedisConfig,
-    report: &mut Report,
-) {
-    let at = (manager.path(), manager.span());
-    if count_link_filters(manifest, manager) != 2 {
-        let message =
-            "the Redis listener of version 0.1.0 needs two filters with the role request_end_hold";
-        report.error(Code::RedisLinkListener, at, message, SEE);
-    }
-
-    let cluster = first_routed_cluster(manifest, manager);
-    if let Some(cluster) = cluster {
-        check_sockets(cluster, report);
-    }
-
-    let listener = cluster.and_then(|cluster| listener_of_endpoint(manifest, cluster));
-    if let Some(listener) = listener
-        && let Some(proxy) = listener.redis_proxy()
-    {
-        check_proxy(manifest, listener.path(), proxy, redis, report);
-    } else {
-        let message = "the route to Redis leads to no listener with redis_proxy";
-        report.add_missing(manifest, Code::RedisLinkListener, at, message, SEE);
-    }
-}
-
-/// Finds the first cluster of the file that one of the manager's inline routes leads to.
-fn first_routed_cluster<'m>(
-    manifest: &'m Manifest,
-    manager: ConnectionManager<'m>,
-) -> Option<Cluster<'m>> {
-    manager
-        .inline_routes()
-        .into_iter()
-        .flat_map(RouteTable::virtual_hosts)
-        .flat_map(VirtualHost::routes)
-        .find_map(|route| Cluster::named(manifest, route.action()?.destination().cluster().value?))
-}
-
-/// Finds the listener on the socket of the cluster's first endpoint.
-fn listener_of_endpoint<'m>(manifest: &'m Manifest, cluster: Cluster<'m>) -> Option<Listener<'m>> {
-    let socket = cluster.endpoints().next()?;
-    Listener::all(manifest).find(|listener| {
-        listener
-            .address()
-            .is_some_and(|address| socket.has_same_path_or_port(address))
-    })
 }
 
 /// Checks that the cluster strips the gRPC framing and forwards raw TCP.

@@ -213,9 +213,6 @@
 - says: "[redis-link-listener]"
   remedy: print its parts with `idempotency envoy-snippet`
   mistake: [["server_listener_name: idempotency_redis_proxy", "server_listener_name: nobody"]]
-- says: "[redis-link-old]"
-  remedy: replace that listener
-  mistake: [["- name: idempotency_once", "- { name: hold, typed_config: { '@type': $HTTP.wasm.v3.Wasm, config: { root_id: idempotency, vm_config: { vm_id: second, code: { local: { filename: a.wasm } } }, configuration: { '@type': type.googleapis.com/google.protobuf.StringValue, value: '{\"role\": \"request_end_hold\"}' } } } }\n          - name: idempotency_once"]]
 - says: "[redis-link-tcp]"
   remedy: take upstream_config from the cluster redis-link
   mistake: [[tcp.v3.TcpConnectionPoolProto, http.v3.HttpConnectionPoolProto]]
