@@ -76,7 +76,3 @@ pub use crate::http::protocol::SAFE_METHODS;
 
 pub(crate) use reader::{json, protobuf::metadata_value};
 pub(crate) use warnings::store_name;
-
-/// The name of [`FingerprintSpec`] in version 0.2.
-#[deprecated(since = "0.3.0", note = "use `FingerprintSpec`")]
-pub type Recipe = FingerprintSpec;

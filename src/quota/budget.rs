@@ -29,10 +29,6 @@ pub enum QuotaError {
     OverShare,
 }
 
-/// The name of [`QuotaError`] in version 0.2.
-#[deprecated(since = "0.3.0", note = "use `QuotaError`")]
-pub type NoRoom = QuotaError;
-
 impl Budget {
     #[must_use]
     pub fn new(limit: u64) -> Rc<Self> {

@@ -17,13 +17,6 @@ pub mod outbox;
 pub mod redis;
 pub mod transition;
 
-// The paths of version 0.2.
-pub use crate::quota::usage;
-pub mod shared_data {
-    pub use super::embedded::*;
-    pub use crate::cas;
-}
-
 use std::rc::Rc;
 use std::time::Duration;
 

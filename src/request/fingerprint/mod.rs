@@ -63,10 +63,6 @@ pub struct RequestDigests {
     pub found: Found,
 }
 
-/// The name of [`RequestDigests`] in version 0.2.
-#[deprecated(since = "0.3.0", note = "use `RequestDigests`")]
-pub type Taken = RequestDigests;
-
 impl RequestDigests {
     /// Returns the hashes of all specs.
     pub fn all(&self) -> impl Iterator<Item = Plain> {

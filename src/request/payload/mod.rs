@@ -21,10 +21,6 @@ use crate::http::headers::HeaderBlock;
 /// can't be read.
 pub type Found = Result<Vec<Option<Vec<u8>>>, CanonicalizeError>;
 
-/// The name of [`CanonicalizeError`] in version 0.2.
-#[deprecated(since = "0.3.0", note = "use `CanonicalizeError`")]
-pub type Unfit = CanonicalizeError;
-
 impl Kind {
     /// Detects the format from `content-type` and `content-encoding`.
     #[must_use]

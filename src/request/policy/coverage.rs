@@ -60,13 +60,6 @@ impl Bypass {
             Bypass::NoKey => "no_key",
         }
     }
-
-    /// The access log's line for a request that passes; `rule` is `-` where none covers it.
-    #[deprecated(since = "0.3.0", note = "the filter writes the access log itself")]
-    #[must_use]
-    pub fn log_line(self, rule: &str) -> String {
-        format!("bypassed.{} rule={rule} attempt=0 key=-", self.as_str())
-    }
 }
 
 /// An override from route metadata.

@@ -5,15 +5,15 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use idempotency::cas::{Cas, CasError, Seen, Slot};
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, StoreConfig, load};
 use idempotency::fingerprint::Fingerprint;
 use idempotency::key::{StoreKey, hex};
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::record::{ClaimTerms, Owner, Reason};
+use idempotency::store::embedded::SharedDataStore;
 use idempotency::store::outbox::Outbox;
-use idempotency::store::shared_data::SharedDataStore;
-use idempotency::store::shared_data::cas::{Cas, CasError, Seen, Slot};
 use idempotency::store::{Claim, ClaimRef, Store, Write};
 
 const DAY: Duration = Duration::from_secs(86_400);
