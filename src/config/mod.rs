@@ -62,7 +62,7 @@ pub use self::{
         store_queue_time,
     },
     load::load_with_warnings,
-    reader::field::{OBSOLETE_REDIS_SETTINGS, camel_case},
+    reader::field::{REMOVED_REDIS_SETTINGS, camel_case},
     reader::problem::ConfigWarning,
     reader::quantity::{duration_pattern, parse_duration, parse_size, size_pattern},
     reader::text::in_any_case,

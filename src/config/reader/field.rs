@@ -9,9 +9,14 @@ use super::json::{Json, got, quoted};
 use super::problem::Problems;
 use super::value::Value;
 
-/// Settings of `store.redis` in version 0.1.0. They are accepted with any value, and have no
-/// effect.
-pub const OBSOLETE_REDIS_SETTINGS: [&str; 2] = ["max_in_flight_batches", "near_cache"];
+/// Names under `store.redis` that are no settings. The configurations that `run` has noted in a
+/// store may have them, without any effect.
+pub const REMOVED_REDIS_SETTINGS: [&str; 4] = [
+    "max_in_flight_batches",
+    "maxInFlightBatches",
+    "near_cache",
+    "nearCache",
+];
 
 /// The parse state of a setting.
 #[derive(Debug, Clone)]
@@ -204,23 +209,14 @@ impl<'a> Object<'a> {
         self.handled.push(name);
     }
 
-    /// Refuses the members that no setting has read, and only warns about obsolete ones. Returns
-    /// the names of the settings that are present.
+    /// Refuses the members that no setting has read. Returns the names of the settings that are
+    /// present.
     pub(crate) fn refuse_unknown(self, problems: &mut Problems) -> Vec<&'static str> {
-        let (obsolete, unknown): (Vec<_>, Vec<_>) = self
-            .unknown_names()
-            .partition(|name| self.is_obsolete(name));
-
-        if let Some(first) = obsolete.first() {
-            let names = obsolete.join(" and ");
-            problems.warn(
-                &member_path(&self.path, first),
-                format!("no effect since 0.2.0; leave out {names}"),
-            );
-        }
-
-        for spelling in unknown {
+        for spelling in self.unknown_names() {
             let message = match nearest(spelling, &self.allowed) {
+                _ if REMOVED_REDIS_SETTINGS.contains(&spelling) => {
+                    "unknown field, remove it".into()
+                }
                 Some(name) => format!("unknown field, did you mean \"{name}\"?"),
                 None => format!(
                     "unknown field, expected one of: {}",
@@ -231,13 +227,6 @@ impl<'a> Object<'a> {
         }
 
         self.given
-    }
-
-    fn is_obsolete(&self, spelling: &str) -> bool {
-        self.path == "store.redis"
-            && OBSOLETE_REDIS_SETTINGS
-                .iter()
-                .any(|name| *name == spelling || camel_case(name) == spelling)
     }
 
     /// Returns the names that no setting has read.

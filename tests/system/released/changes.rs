@@ -76,6 +76,18 @@ const CHANGES: &[Change] = &[
         facts: "fuzz/corpus/config/leading_line_feed is free of ",
         reason: "the module refuses the role `request_end_hold`, which no shipped file has",
     },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["configurations"],
+        facts: "fuzz/corpus/config/redis_limits is free of ",
+        reason: "`near_cache` and `max_in_flight_batches` had no effect, and are refused",
+    },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["configurations"],
+        facts: "tests/config/warn_obsolete.json is free of ",
+        reason: "`near_cache` and `max_in_flight_batches` had no effect, and are refused",
+    },
 ];
 
 /// Asserts that [`CHANGES`] names exactly the facts that a fixture has `lost`.

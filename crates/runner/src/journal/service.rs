@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use idempotency::config::Config;
+use idempotency::config::{Config, REMOVED_REDIS_SETTINGS};
 use idempotency_lint::change::Kind;
 use idempotency_records::time::millis;
 use serde_json::{Value, json};
@@ -156,7 +156,13 @@ pub fn key_prefix(config: &Config) -> Option<&str> {
     config.redis().map(|store| store.key_prefix.as_str())
 }
 
+/// Loads settings that any release has noted in a store.
 pub fn load(settings: &Value) -> Option<Config> {
+    let mut settings = settings.clone();
+    if let Some(Value::Object(redis)) = settings.pointer_mut("/store/redis") {
+        redis.retain(|name, _| !REMOVED_REDIS_SETTINGS.contains(&name.as_str()));
+    }
+
     idempotency::config::load(settings.to_string().as_bytes()).ok()
 }
 
@@ -271,6 +277,17 @@ mod tests {
         store.run(120, &[(&pod(4, "a"), &new)]);
         store.run(120, &[(&pod(5, "a"), &old)]);
         assert_eq!(store.follow(&pod(6, "a"), &new), ["old"]);
+    }
+
+    #[test]
+    fn a_noted_configuration_with_a_removed_setting_is_still_compared() {
+        let mut old = settings("old");
+        old["store"]["redis"]["near_cache"] = json!({ "ttl": "60s" });
+        old["store"]["redis"]["maxInFlightBatches"] = json!(2);
+        let mut store = Store::default();
+        store.follow(&pod(1, "a"), &old);
+
+        assert_eq!(store.follow(&pod(2, "a"), &settings("new")), ["old"]);
     }
 
     #[test]

@@ -5,8 +5,7 @@ use std::ops::RangeInclusive;
 
 use clap::CommandFactory as _;
 use idempotency::config::{
-    Kind, Members, OBSOLETE_REDIS_SETTINGS, Setting, camel_case, duration_pattern, in_any_case,
-    settings, size_pattern,
+    Kind, Members, Setting, camel_case, duration_pattern, in_any_case, settings, size_pattern,
 };
 use idempotency_options::{EnvoySection, RunSection};
 use serde_json::{Map, Value, json};
@@ -17,16 +16,6 @@ use crate::Cli;
 /// Builds the JSON Schema of the whole plugin configuration.
 pub fn schema() -> Value {
     let mut root = object(&settings(), Members::Any);
-
-    if let Some(redis) = root.pointer_mut("/properties/store/properties/redis") {
-        let names = OBSOLETE_REDIS_SETTINGS
-            .iter()
-            .flat_map(|name| [(*name).to_owned(), camel_case(name)]);
-        let pattern = format!("^({})$", names.collect::<Vec<_>>().join("|"));
-        let obsolete = json!({ "deprecated": true, "description": "No effect since 0.2.0." });
-        // As a pattern, editors accept these names but don't offer them.
-        extend(redis, json!({ "patternProperties": { pattern: obsolete } }));
-    }
 
     // A scope is required, in the rule or in the defaults.
     let everywhere = json!({ "properties": { "rules": { "items": { "required": ["scope"] } } } });
