@@ -179,9 +179,8 @@ pub struct Rule {
     pub scope: Scope,
     pub max_scope_length: usize,
     pub fingerprint: FingerprintSpec,
-    /// `fingerprint.previous`: earlier values of `fingerprint`, with which stored records may have
-    /// been made.
-    pub older_recipes: Vec<FingerprintSpec>,
+    /// Earlier values of `fingerprint`, with which stored records may have been made.
+    pub fingerprint_previous: Vec<FingerprintSpec>,
     pub body_timeout: Duration,
     pub body_deadline: Duration,
     /// The `body_deadline` of a rule with an unlimited body, if it is set explicitly. Its default

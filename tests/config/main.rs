@@ -149,7 +149,7 @@ fn what_is_left_out_of_a_rule_has_the_documented_default() {
         body: BodyPart::Bytes,
     };
     assert_eq!(
-        (&rule.fingerprint, &*rule.older_recipes),
+        (&rule.fingerprint, &*rule.fingerprint_previous),
         (&recipe, &[][..])
     );
     assert_eq!(rule.body_timeout, Duration::from_secs(15));

@@ -65,7 +65,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         .filter(|_| format == KeyFormat::Uuid7);
     let key_from = key_sources(shared).to_vec();
     let key_pointers = body_pointers(&key_from);
-    let (fingerprint, older_recipes) = shared.fingerprint.get()?.checked()?;
+    let (fingerprint, fingerprint_previous) = shared.fingerprint.get()?.checked()?;
 
     let mode = shared.mode.value()?;
     let mut matcher = build_matcher(own.r#match.get()?)?;
@@ -110,7 +110,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         scope: shared.scope.value()?,
         max_scope_length: shared.max_scope_length.value()?,
         fingerprint,
-        older_recipes,
+        fingerprint_previous,
         body_timeout: shared.body_timeout.value()?,
         body_deadline: shared.body_deadline.value()?,
         upload_deadline,

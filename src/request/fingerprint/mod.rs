@@ -92,7 +92,7 @@ impl FingerprintHasher {
         head_values: Option<Rc<HeadValues>>,
     ) -> Self {
         let older = rule
-            .older_recipes
+            .fingerprint_previous
             .iter()
             .map(|spec| Hashing::start(spec, head, is_call))
             .collect();
@@ -175,7 +175,7 @@ impl FingerprintHasher {
             head.search_if_keyless(rule, declared, chunk, &mut self.key_values);
         }
 
-        for (spec, hashing) in rule.older_recipes.iter().zip(&mut self.older) {
+        for (spec, hashing) in rule.fingerprint_previous.iter().zip(&mut self.older) {
             hashing.update_body(&spec.body, &self.body_kind, chunk, &[]);
         }
     }
@@ -226,7 +226,7 @@ impl FingerprintHasher {
         let current = self.current.finish(&self.rule.fingerprint, self.has_body);
         let older = self
             .rule
-            .older_recipes
+            .fingerprint_previous
             .iter()
             .zip(self.older)
             .map(|(spec, hashing)| hashing.finish(spec, self.has_body))
@@ -252,5 +252,5 @@ const fn is_by_value(spec: &FingerprintSpec) -> bool {
 }
 
 fn all_specs(rule: &Rule) -> impl Iterator<Item = &FingerprintSpec> {
-    std::iter::once(&rule.fingerprint).chain(&rule.older_recipes)
+    std::iter::once(&rule.fingerprint).chain(&rule.fingerprint_previous)
 }

@@ -159,10 +159,10 @@ fn describe_scope(rule: &Rule) -> String {
 }
 
 /// Returns a change if `new` no longer accepts a fingerprint that records of `old` may have.
-/// `older_recipes` is the setting `fingerprint.previous`.
 fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
-    let is_accepted =
-        |spec: &FingerprintSpec| new.fingerprint == *spec || new.older_recipes.contains(spec);
+    let is_accepted = |spec: &FingerprintSpec| {
+        new.fingerprint == *spec || new.fingerprint_previous.contains(spec)
+    };
     if !is_accepted(&old.fingerprint) {
         return Some(Change::certain(
             Kind::Fingerprint,
@@ -183,7 +183,7 @@ fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
         ));
     }
 
-    if old.older_recipes.iter().all(is_accepted) {
+    if old.fingerprint_previous.iter().all(is_accepted) {
         return None;
     }
 

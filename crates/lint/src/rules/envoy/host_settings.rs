@@ -129,7 +129,7 @@ fn check_upgrades(
 /// The first rule that needs the body of a request.
 pub fn rule_with_body(config: &Config) -> Option<&Rule> {
     config.active_rules().find(|rule| {
-        let mut specs = std::iter::once(&rule.fingerprint).chain(&rule.older_recipes);
+        let mut specs = std::iter::once(&rule.fingerprint).chain(&rule.fingerprint_previous);
         !rule.key_pointers.is_empty() || specs.any(|spec| spec.body != BodyPart::Ignored)
     })
 }
