@@ -15,8 +15,9 @@ pub struct Matcher {
     /// Host patterns; empty means every host.
     pub hosts: Vec<HostPattern>,
     pub path: PathMatcher,
-    /// The part of `path` that 0.6.0 covers, if that may be less. On the other paths, the rule
-    /// yields to a later one that isn't off, so that an upgrade changes no request's store key.
+    /// The regex as it is written, if `path` is a widened form of it. On the paths that only `path`
+    /// matches, the rule yields to a later one that isn't off. The rule that wins decides the store
+    /// key, so without this a retry could miss its record.
     #[doc(hidden)]
     pub narrow_path: Option<PathMatcher>,
 }

@@ -7,7 +7,8 @@ use crate::request::key::StoreKey;
 use crate::request::policy::Bypass;
 use crate::response::outcome::ClaimEnd;
 
-/// The filter state that holds the whole line.
+/// The filter state that holds the whole line. The chart's guard for a waypoint stops retries by
+/// its first word alone, so another word there would let a payment be sent twice.
 pub const LOG_LINE: &str = "idempotency";
 
 /// What the filter did with a request.

@@ -29,8 +29,8 @@ impl OpenCall {
     }
 
     /// Tracks a part that doesn't end the call, and fails if the call is too large or not unary.
-    /// The part has `arrived` bytes, and `chunk` is as much of its start as is known: nothing
-    /// behind a body reader of version 0.2.
+    /// The part has `arrived` bytes, and `chunk` is as much of its start as is known, which may be
+    /// nothing.
     pub fn on_part(
         &mut self,
         chunk: &[u8],

@@ -147,8 +147,8 @@ impl ExchangeEnv {
             .config
             .redis()
             .is_some_and(|redis| redis.format == RecordFormat::Compact);
-        // A takeover may write to a record in the Redis hash format, which earlier versions must be
-        // able to replay.
+        // A takeover may write to a record in the Redis hash format, whose responses are never
+        // compressed.
         if !is_compact || claim.attempt != 1 {
             return encoded;
         }

@@ -170,7 +170,7 @@ impl<'a> ExecutionReport<'a> {
     }
 
     /// The host and the path that the execution listener's route has given the request. `None` for
-    /// a listener before 0.10.0, and for a path that the listener may have cut off.
+    /// a listener that doesn't report them, and for a path that the listener may have cut off.
     pub fn sent_target(rule: &Rule, headers: &'a HeaderBlock) -> Option<SentTarget<'a>> {
         if rule.is_direct {
             return None;

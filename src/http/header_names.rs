@@ -21,8 +21,7 @@ pub const NEEDS_BODY: &str = "x-idempotency-needs-body";
 pub const DETAILS_HEADER: &str = "x-idempotency-execution-details";
 /// `%UPSTREAM_REQUEST_ATTEMPT_COUNT%` of the execution listener.
 pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
-/// A second line of that header, if no attempt has sent a byte. An earlier module reads only the
-/// first line, and would pass a header of another name on to the client.
+/// A second line of that header, if no attempt has sent a byte.
 pub const NO_BYTES_SENT: &[u8] = b"bytes=0";
 /// Begins a later line of that header, which has the milliseconds from the request's last byte to
 /// the response's first, and to its last if that has come. The JSON transcoder makes a 503 of a
@@ -35,11 +34,10 @@ pub const TARGET_PREFIX: &[u8] = b"target=";
 pub const MAX_REPORTED_PATH_BYTES: usize = 1024;
 /// Marks the 503 with which the execution listener answers while payments are paused.
 pub const PAUSED_HEADER: &str = "x-idempotency-paused";
-/// How many internal redirects the execution listener has followed. In files up to 0.7.0, it is the
-/// URL before the first one.
+/// How many internal redirects the execution listener has followed. Any value but `0` counts as a
+/// redirect.
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";
 /// `%RESP(server)%` of the execution listener, before it replaces that header with its own.
-/// Listeners of 0.3.0 and earlier don't send it.
 pub const SERVER_HEADER: &str = "x-idempotency-execution-server";
 /// With `execute_if`: the name of the route that the filters in front have authorized, for the
 /// execution listener to compare.

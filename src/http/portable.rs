@@ -9,8 +9,8 @@ use super::protocol::is_token;
 
 /// Envoy's default of 60 KiB, less room for the headers that a hop adds.
 const MAX_HEAD_BYTES: usize = 56 * 1024;
-/// The limit of 1,000 in the execution listeners of 0.5.0, less room for the headers that a hop
-/// adds.
+/// Stays below 1,000 lines with the headers that a hop adds, well within what an execution
+/// listener accepts.
 const MAX_HEADER_LINES: usize = 950;
 
 /// Whether the headers are well-formed by RFC 9110 and RFC 9113 section 8.2, and within the limits

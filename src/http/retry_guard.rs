@@ -17,8 +17,7 @@ pub const ATTEMPTS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "atte
 pub const DETAILS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "details"];
 
 /// The field of a route's metadata that is `"true"` where the guard stops the route's retries. On
-/// any other route, the filter limits the router to one attempt. It is metadata and not a setting,
-/// so that an earlier module ignores it.
+/// any other route, the filter limits the router to one attempt.
 pub const GUARDED: &str = "guarded";
 
 /// The place of that field.
@@ -30,7 +29,7 @@ pub const GUARDED_MARK: [&str; 5] = [
     GUARDED,
 ];
 
-/// The field in the metadata of a route or a node without which a module of 0.11.0 or earlier
+/// The field in the metadata of a route or a node without which the module of 0.11.0
 /// doesn't limit the router.
 pub const SINGLE_ATTEMPT: &str = "single_attempt";
 

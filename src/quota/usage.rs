@@ -14,7 +14,7 @@
 //! per part: end ms, total, number of callers | per caller: hash, amount
 //!   | witness: key 32, owner 16, or zeros
 //! ```
-//! Numbers are u64, little endian. Version 0.2 keeps bytes under another name, without witnesses.
+//! Numbers are u64, little endian.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

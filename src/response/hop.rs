@@ -10,7 +10,7 @@ use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 use crate::request::key::IdempotencyKey;
 
-/// Identifies the refused key. Filters up to 0.9.0 compare nothing else.
+/// Identifies the refused key.
 pub const REFUSED_KEY_HEADER: &str = "x-idempotency-refused-key";
 
 /// The request that a response belongs to.

@@ -175,8 +175,8 @@ impl Kept {
             .iter()
             .map(|(name, value)| name.len() as u64 + value.len() as u64)
             .sum();
-        // Releases up to 0.3.0 can't send trailers that follow no body, and only gRPC has a form
-        // without them.
+        // A replay sends its trailers after its body. Without a body, only gRPC has a form that
+        // needs no trailers.
         if (body_bytes == 0 && !is_grpc)
             || body_bytes.saturating_add(size) > rule.max_response_body_bytes
             || !fit_a_reply(lines.iter().copied())

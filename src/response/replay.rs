@@ -83,8 +83,7 @@ pub fn tombstone_fields<'a>(
     let headers = stored.headers.iter().copied();
     let mut fields = stored.trailers.iter().copied().chain(headers.clone());
 
-    // Releases 0.1.0 and 0.2.0 send every header of a tombstone to the client, so the tombstone of
-    // a plain HTTP response must not get a `grpc-status`.
+    // A tombstone has no `content-type`, so its `grpc-status` marks it as that of a gRPC response.
     let grpc_status = match fields.find(|(name, _)| *name == GRPC_STATUS) {
         Some((_, status)) if stored.body.is_none() || has_grpc_content_type(stored) => Some(status),
         Some(_) | None => None,

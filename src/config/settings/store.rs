@@ -29,10 +29,9 @@ words! {
     /// How new records are written. Both formats are always read. A running installation changes it
     /// in [two steps](operate/upgrade.md#change-the-record-format).
     pub enum RecordFormat {
-        /// A Redis hash, which every version reads.
+        /// A Redis hash.
         Hash = "hash",
-        /// A Redis string with a compressed response, in less memory. Old versions can't read it,
-        /// and refuse its retries with 503.
+        /// A Redis string with a compressed response, in less memory.
         Compact = "compact",
     }
 

@@ -29,7 +29,7 @@ pub(super) enum ShadowResponse {
 
 impl Status {
     /// The client has left before the response began. Such a mark is a status that no response
-    /// has, so that older modules can read its record.
+    /// has, so that its record needs no other field.
     pub const CLIENT_LEFT: Self = Self::Http(0);
     /// The route has timed out. A detached execution has other time limits, so its end is unknown.
     pub const TIMED_OUT: Self = Self::Http(1);
@@ -101,8 +101,8 @@ impl ShadowResponse {
     }
 
     /// Encodes the response of a shadow record: the status, an empty body if a replay would have
-    /// been possible, and `body_hash`, if there is one, as its only header. Version 0.5.0 takes any
-    /// header for that hash, so a gRPC status can only be a trailer.
+    /// been possible, and `body_hash`, if there is one, as its only header. A gRPC status is a
+    /// trailer.
     pub fn encode(self, body_hash: &[u8]) -> Rc<[u8]> {
         let headers = (!body_hash.is_empty()).then_some((&b"spelling"[..], body_hash));
 

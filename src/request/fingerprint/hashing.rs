@@ -27,7 +27,7 @@ pub(super) struct Hashing {
     length: u64,
 }
 
-/// Tags hashed before the body to mark the comparison mode. The first two date from 0.1.0.
+/// Tags hashed before the body to mark the comparison mode. Stored fingerprints depend on them.
 const NO_BODY: u8 = 0;
 const BYTES: u8 = 1;
 /// Tags a fallback to bytes, so that it never equals a parsed value.
@@ -151,8 +151,8 @@ impl Hashing {
     }
 }
 
-/// Returns the fingerprint suffix that identifies a spec. Specs from version 0.1.0 have none,
-/// so their fingerprints are unchanged.
+/// Returns the fingerprint suffix that identifies a spec. The simplest specs have none, and
+/// stored fingerprints depend on that.
 fn spec_mark(spec: &FingerprintSpec) -> Option<[u8; 8]> {
     let mut hasher = Sha256::new();
     match (&spec.body, spec.authority) {

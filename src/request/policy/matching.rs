@@ -41,8 +41,8 @@ impl<'p> Reading<'p> {
 
 /// How closely a rule matches a path, the closest first.
 ///
-/// A rule yields to a later one that matches more closely. Older releases know only the closer
-/// fits, so an upgrade changes no request's store key.
+/// A rule yields to a later one that matches more closely. The rule that wins decides the store
+/// key, so this order must never change: a retry would miss its record, and run again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fit {
     Direct,

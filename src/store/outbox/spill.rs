@@ -5,8 +5,8 @@
 //!
 //! ```text
 //! version u8 = 1 | per entry: length u32, then one of
-//!   caller u64       of the next write; version 0.1.0 skips it
-//!   in gauge u32     versions up to 0.3.0 skip it
+//!   caller u64       of the next write; absent in a spill of 0.1.0
+//!   in gauge u32     absent in a spill of 0.3.0 or earlier
 //!   a write          key 32, owner 16, fingerprint 32, attempt u32, lock_ttl, record_ttl,
 //!                    remaining,
 //!     complete       1 u8, 0 u8, record_ttl, response

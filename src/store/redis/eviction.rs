@@ -41,8 +41,7 @@ pub const WITHOUT_AOF: &str = "it has appendonly off, so a crash loses the recor
     again. Unless the service persists each write in another way, run `CONFIG SET appendonly yes` and `CONFIG SET appendfsync \
     always`, and then add both settings to its file. If you only edit the file and restart Redis, it starts empty";
 
-/// The last word of a database server's reply says whether its commits wait for a standby. A filter
-/// up to 0.10.0 ignores it.
+/// The last word of a database server's reply says whether its commits wait for a standby.
 pub const SYNCHRONOUS: &str = "synchronous";
 pub const ASYNCHRONOUS: &str = "asynchronous";
 

@@ -32,8 +32,7 @@ pub struct Ask {
     pub exchange: u64,
     /// A longer body is not copied.
     pub max_bytes: u64,
-    /// How many of the first bytes are reported before the end. A reader of version 0.2 reports
-    /// none.
+    /// How many of the first bytes are reported before the end.
     pub start_bytes: usize,
 }
 

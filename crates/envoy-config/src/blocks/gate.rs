@@ -27,8 +27,8 @@ pub enum Passes {
 }
 
 impl Gate {
-    /// The filter states that mark a claimed request, each with a regex for its value. The module
-    /// of 0.5.0 has only the second, its log line.
+    /// The filter states that mark a claimed request, each with a regex for its value. The second
+    /// is the module's log line. `validate` recognises a gate only if it has both.
     pub const CLAIM_STATES: [(&str, &str); 2] = [
         ("wasm.idempotency.claimed", "true"),
         ("wasm.idempotency", "(executing|unprotected).*"),

@@ -71,7 +71,7 @@ impl Pinning {
     pub const CLUSTER_HEADER: &str = ROUTE_CLUSTER_HEADER;
     pub const CLIENT_HEADER: &str = "x-idempotency-execution-client";
     pub const INTERNAL_HEADER: &str = "x-idempotency-execution-internal";
-    /// Files of 0.6.0 lack it, so `CONTEXT` doesn't have it.
+    /// Holds the request's `:scheme`.
     pub const SCHEME_HEADER: &str = "x-idempotency-execution-scheme";
     /// Holds `x-forwarded-proto` while the execution listener derives `:scheme`.
     pub const PROTO_HEADER: &str = "x-idempotency-execution-proto";

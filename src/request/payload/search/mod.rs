@@ -44,7 +44,8 @@ pub(crate) fn search(declared: &Declared, body: &[u8], sought: &[Pointer]) -> Op
 }
 
 /// Removes a byte order mark, and converts UTF-16 and UTF-32, which many JSON parsers detect by the
-/// first character.
+/// first character. The service may read a key there, and a request whose key is missed can run
+/// twice.
 fn as_utf8(body: &[u8]) -> Cow<'_, [u8]> {
     let converted = decode_wide(body, u32::from_le_bytes, utf32)
         .or_else(|| decode_wide(body, u32::from_be_bytes, utf32))
