@@ -135,7 +135,6 @@ fn parse_claim(arguments: &[&[u8]]) -> Option<Claim> {
         room_bytes: max_response_bytes,
         grace,
         suspects_outage,
-        reads_request_id: labels.is_some(),
     })
 }
 

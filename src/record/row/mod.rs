@@ -71,9 +71,6 @@ pub struct Claim {
     pub grace: Duration,
     /// Whether the store may just have had an outage.
     pub suspects_outage: bool,
-    /// Whether its sender can read a reply with the id of the request that ran. Version 0.3.0
-    /// can't.
-    pub reads_request_id: bool,
 }
 
 /// An operation that the filter or an operator asks of the store, not an HTTP request.

@@ -88,11 +88,7 @@ impl Situation<'_> {
         }
 
         let fingerprint = head.record.fingerprint;
-        let request_id = if claim.reads_request_id {
-            head.provenance.request.as_str()
-        } else {
-            ""
-        };
+        let request_id = head.provenance.request.as_str();
 
         match decide_claim(Some(&head.record), &claim.terms, now) {
             // After an outage, an owner that is alive needs time to write.

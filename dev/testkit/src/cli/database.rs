@@ -121,7 +121,6 @@ pub fn claim(owner: u8, lock_ttl: Duration) -> Request {
         room_bytes: 4096,
         grace: Duration::ZERO,
         suspects_outage: false,
-        reads_request_id: true,
     })
 }
 

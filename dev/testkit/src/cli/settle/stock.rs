@@ -269,7 +269,6 @@ fn requests(record: &Record) -> impl Iterator<Item = Request> {
         room_bytes: 4096,
         grace: Duration::ZERO,
         suspects_outage: false,
-        reads_request_id: true,
     };
 
     let writer = Writer {
