@@ -119,7 +119,7 @@ RUST
     edit src/exchange/detached/mod.rs 'overall == Outcome::NotSent' '(overall == Outcome::NotSent || crate::planted("resent_after_a_run"))'
     edit src/exchange/target.rs 'if rule.is_direct {
             // No listener' 'if rule.is_direct && !crate::planted("service_forges_report") { //'
-    edit src/exchange/detached/stale_route.rs '|| pins_routes(config),' '|| pins_routes(config) && !crate::planted("stale_route_is_final"),'
+    edit src/exchange/detached/stale_route.rs 'is_refusal && status == 503' 'is_refusal && status == 503 && !crate::planted("stale_route_is_final")'
     edit src/exchange/lease.rs 'Write::Renew {
             lock_ttl: self.rule.lock_ttl,' \
         'Write::Renew { lock_ttl: self.rule.lock_ttl / if crate::planted("renewal_too_short") { 4 } else { 1 },'

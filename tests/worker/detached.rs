@@ -299,7 +299,6 @@ fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connec
     #[rustfmt::skip]
     let cases = [
         (&pinned, &with_id, "route_not_found", "503", REFUSED),
-        (&pinned, &with_id, "route_not_found", "404", REFUSED),
         (&choosing_again, &with_id, "fault_filter_abort", "503", REFUSED),
         // The request has no route at all, or meets a fault that the user injects.
         (&choosing_again, &with_id, "route_not_found", "404", "404"),

@@ -18,7 +18,6 @@ pub use self::answer::{ExecutionAnswer, ExecutionResponse, NotDispatched};
 use self::classify::{classify, outage_cause};
 pub use self::lines::execution_lines;
 use self::reply::{Classified, Dispatch, reply_for};
-pub use self::stale_route::PINNING_NAMESPACE;
 use self::stale_route::close_if;
 use super::lease::{self, Lease};
 use super::replying::Rejection;

@@ -57,8 +57,8 @@ pub(super) fn reply_for(
     } = classified;
     let key = (&lease.client_key, &lease.claim.key);
     let report = ExecutionReport::from_headers(&lease.rule, response.headers);
-    let has_stale_route = dispatch.has_route_id
-        && report.is_some_and(|report| is_stale(report, response.status(), &cx.env.config));
+    let has_stale_route =
+        dispatch.has_route_id && report.is_some_and(|report| is_stale(report, response.status()));
 
     match outcome {
         Outcome::NotSent if has_stale_route => {

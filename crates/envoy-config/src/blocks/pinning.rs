@@ -13,7 +13,6 @@ use std::fmt::Display;
 
 use askama::Template;
 use idempotency::config::Condition;
-use idempotency::exchange::PINNING_NAMESPACE;
 use idempotency::http::header_names::{ROUTE_CLUSTER_HEADER, ROUTE_HEADER, ROUTE_ID_HEADER};
 
 /// The names by which the two listeners share the context.
@@ -53,7 +52,7 @@ pub struct UnknownIdMapper {
 
 impl Pinning {
     /// The namespace in the metadata of routes and of the execution listener.
-    pub const NAMESPACE: &str = PINNING_NAMESPACE;
+    pub const NAMESPACE: &str = "idempotency_execution";
     /// The execution listener's list of the names for which the user has vouched.
     pub const VOUCHED: &str = "vouched_for";
 
