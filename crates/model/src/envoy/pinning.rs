@@ -81,7 +81,7 @@ impl HttpFilter<'_> {
         self.fetches_trace_headers() || only_removes_them
     }
 
-    /// Files of 0.6.0 and the chart have these filters without a gate.
+    /// The chart has these filters without a gate.
     fn ungated(self) -> Self {
         self.behind_skipping_gate().unwrap_or(self)
     }
