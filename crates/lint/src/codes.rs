@@ -104,9 +104,8 @@ codes! {
     }
     ChangedFormat = "changed-format" {
         meaning: "With `--against` or `protect`: `store.redis.format` changes to `compact`. \
-            Old versions can't read compact records, and answer a retry with 503 if \
-            its record is compact.",
-        remedy: "[Update every store service and filter first](operate/upgrade.md#change-the-record-format).",
+            Compact records need more permissions in Redis. Without them, protected requests fail.",
+        remedy: "[Give the Redis user those permissions first](operate/upgrade.md#change-the-record-format).",
     }
     ChangedKey = "changed-key" {
         meaning: "With `--against` or `protect`: the filter looks for the key in a different \
