@@ -108,7 +108,7 @@ lint-python:
 
 .PHONY: lint-types
 lint-types:
-	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/book.py scripts/dist_*.py scripts/precompiled_envoy.py scripts/redirects.py scripts/run.py examples/service.py examples/payments/*.py examples/compose/shop/*.py
+	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null scripts/book.py scripts/dist_*.py scripts/precompiled_envoy.py scripts/run.py examples/service.py examples/payments/*.py examples/compose/shop/*.py
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --cache-dir /dev/null \
 	    $(wildcard $(patsubst %,examples/%/*.py,grpc streams web webhooks))
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null tests/systemd

@@ -10,14 +10,11 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from urllib.parse import quote, unquote
-
-from redirects import html_stubs, in_book, link_to, moved_headings
+from urllib.parse import unquote
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 BOOK = ROOT / "target/book"
-CITED = ROOT / "tests/documents/cited.txt"
 LINK = re.compile(r"\[([^][]+)\]\(([\w./-]+)(?:#[^)]*)?\)")
 
 
@@ -29,27 +26,12 @@ def main() -> None:
         for page in DOCS.rglob("*.md"):
             text = LINK.sub(functools.partial(relinked, page=page, source=source), page.read_text(encoding="utf-8"))
             (source / page.relative_to(DOCS)).write_text(text, encoding="utf-8")
-        with Path(folder, "book.toml").open("a", encoding="utf-8") as settings:
-            settings.write(redirect_settings())
         # It adds mermaid.min.js, and keeps the files that are there.
         subprocess.run(["mdbook-mermaid", "install", folder], check=True, env={**os.environ, "RUST_LOG": "warn"})
         subprocess.run(["mdbook", "build", "--dest-dir", BOOK, folder], check=True)
-    for name, text in html_stubs():
-        (BOOK / name).parent.mkdir(parents=True, exist_ok=True)
-        (BOOK / name).write_text(text, encoding="utf-8")
-    if broken := [*broken_links(), *broken_citations(), *broken_redirects()]:
+    if broken := list(broken_links()):
         sys.exit("\n".join(["book: these links lead nowhere:", *broken]))
     print(f"open {BOOK / 'index.html'}")
-
-
-def redirect_settings() -> str:
-    """The part of book.toml with which mdBook sends the reader of a moved heading to its new place."""
-    lines = ["", "[output.html.redirect]"]
-    for old, new in moved_headings():
-        # A browser reports an anchor with an umlaut in its encoded form.
-        address = quote(old, safe="/#")
-        lines.append(f'"/{address}" = "{link_to(new, old)}"')
-    return "\n".join(lines) + "\n"
 
 
 def relinked(link: re.Match[str], page: Path, source: Path) -> str:
@@ -77,28 +59,6 @@ def broken_links() -> Iterator[str]:
             target = (page.parent / path).resolve() if path else page
             if not target.exists() or (anchor and f'id="{anchor}"' not in pages.get(target, "")):
                 yield f"{page.name}: {link}"
-
-
-def broken_citations() -> Iterator[str]:
-    """The pages and headings that a release cites, and that the book lacks even as a stub."""
-    for place in CITED.read_text(encoding="utf-8").splitlines():
-        if not place or place.startswith("#"):
-            continue
-        if not book_has(in_book(place.removeprefix("docs/"))):
-            yield f"{CITED.name}: {place}"
-
-
-def broken_redirects() -> Iterator[str]:
-    """The redirects that lead nowhere, and those that would hide a heading which is still there."""
-    for old, new in moved_headings():
-        if book_has(old) or not book_has(new):
-            yield f"redirects.txt: {old} to {new}"
-
-
-def book_has(place: str) -> bool:
-    path, _, anchor = place.partition("#")
-    page = BOOK / path
-    return page.is_file() and (not anchor or f'id="{anchor}"' in page.read_text(encoding="utf-8"))
 
 
 if __name__ == "__main__":

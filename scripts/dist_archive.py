@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
 from dist_files import ROOT, files_below, gzipped, tar_of
-from redirects import markdown_stubs
 
 # The source of the small module that the examples with Redis contain.
 FRAMING = "crates/envoy-config/parts/framing.wat"
@@ -51,9 +50,8 @@ def examples() -> Iterator[tuple[str, bytes]]:
 
 
 def manual(shipped: Iterable[str]) -> Iterator[tuple[str, bytes]]:
-    """The users' pages, and stubs for former ones. Of a link to something that the release lacks, only the text remains."""
+    """The users' pages. Of a link to something that the release lacks, only the text remains."""
     pages = {name: data for name, data in files_below(ROOT / "docs", "docs/") if not name.startswith("docs/dev/")}
-    pages.update({f"docs/{name}": text.encode() for name, text in markdown_stubs()})
     known = {*pages, *shipped} - {"README.md"}
     known |= {posixpath.dirname(name) for name in known}
 
