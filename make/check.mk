@@ -125,11 +125,11 @@ lint-javascript:
 lint-workflows:
 	"$$(scripts/tool.sh actionlint)/actionlint" .github/workflows/*.yml
 
-# Check that Envoy accepts the configurations in envoy/ and deploy/.
+# Check that Envoy accepts the configurations in envoy/.
 .PHONY: validate
 validate: setup build
 	@envoy=$$(scripts/tool.sh envoy); \
-	for config in $(filter-out envoy/native.yaml,$(wildcard envoy/*.yaml envoy/recipes/*.yaml)) deploy/envoy.yaml; do \
+	for config in $(filter-out envoy/native.yaml,$(wildcard envoy/*.yaml envoy/recipes/*.yaml)); do \
 	    said=$$(REDIS_PASSWORD=unused "$$envoy" --mode validate -c "$$config" -l warning 2>&1) || { echo "$$said" >&2; exit 1; }; \
 	    echo "$$config is valid"; \
 	done

@@ -20,7 +20,6 @@ RELOCATIONS = [
     (r"`make check-config`", "`idempotency validate`"),
     (FRAMING, "examples/framing.wat"),
     (r"the project's root", "the release's root"),
-    (r"\.\./dist/", "../../"),
     (r"\bdist/", ""),
     NATIVE_MODULE_FOLDER,
     (r'"\$\(scripts/install-envoy\.sh\)"', "/path/to/envoy"),

@@ -56,13 +56,7 @@ pub fn plugin_configurations(value: &Value, found: &mut Vec<String>) {
 
 #[test]
 fn every_plugin_configuration_that_is_shipped_loads() {
-    let files = yaml_files(&[
-        "envoy",
-        "envoy/ecds",
-        "envoy/istio",
-        "envoy/envoy-gateway",
-        "deploy",
-    ]);
+    let files = yaml_files(&["envoy", "envoy/ecds", "envoy/istio", "envoy/envoy-gateway"]);
 
     let mut count = 0;
     for path in files {

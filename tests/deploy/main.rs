@@ -9,7 +9,6 @@
     missing_docs
 )]
 
-mod compose;
 mod configurations;
 mod meshes;
 mod schema;

@@ -1,10 +1,9 @@
-//! The configurations of `envoy/` and `deploy/`, run as they are shipped.
+//! The configurations of `envoy/`, run as they are shipped.
 //!
 //! Only the clusters' addresses are changed, to point at the test's servers.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::process::Command;
 
 use idempotency::request::key::hex;
 use serde_json::{Value, json};
@@ -390,55 +389,6 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
     let envoy = Envoy::shipped(bootstrap).start().await;
     refuses(envoy.addr(), &fake_service).await;
     assert_eq!(fake_service.requests().len(), 0);
-}
-
-/// What `deploy/compose.yaml` starts, without containers: its Envoy, its demo service, and a Redis
-/// with its arguments.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_compose_stack_takes_one_payment_for_two_requests() {
-    let compose = documents_of("deploy/compose.yaml").remove(0);
-    let command = compose["services"]["redis"]["command"].as_array().unwrap();
-    // The first word is the program.
-    let arguments: Vec<&str> = command
-        .iter()
-        .skip(1)
-        .map(|word| word.as_str().unwrap())
-        .collect();
-    let redis = Redis::start_with(&arguments).await;
-
-    let (port, log) = (Port::new(), tempfile::tempdir().unwrap());
-    let mut command = Command::new("python3");
-    command.arg(repository().join("deploy/payments.py"));
-    command
-        .env("ADDRESS", "127.0.0.1")
-        .env("PORT", port.number().to_string());
-    let _service = Process::serving(command, log.path().join("log"), port.addr())
-        .await
-        .unwrap();
-
-    let clusters: [(&str, &[SocketAddr]); 2] =
-        [("payments", &[port.addr()]), ("redis", &[redis.addr()])];
-    let mut bootstrap = shipped("deploy/envoy.yaml", &clusters);
-    unhurried_link(&mut bootstrap);
-    let envoy = Envoy::shipped(bootstrap).start().await;
-
-    let key = unique_key();
-    let request = Request::post("/payments").key(&key).body("{}");
-    let first = ask(&envoy, Protocol::Http1, &request).await;
-    assert_eq!(
-        (first.status, first.text().as_str()),
-        (201, "{\"id\": \"pay-1\"}")
-    );
-
-    let retry = ask(&envoy, Protocol::Http1, &request).await;
-    assert_eq!(
-        (retry.status, retry.header("idempotent-replayed")),
-        (201, Some("true")),
-        "{retry:?}"
-    );
-
-    let count = ask(&envoy, Protocol::Http1, &Request::get("/count")).await;
-    assert_eq!(count.text(), "{\"payments\": 1}");
 }
 
 /// The module needs each function that it imports, and each callback that it exports.

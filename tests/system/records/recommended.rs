@@ -90,10 +90,7 @@ fn claim(text: &str) -> Value {
 /// Redis.
 fn configurations_with_labels() -> Vec<(String, String)> {
     let mut labelled = vec![(GUIDE.to_owned(), settings())];
-    for path in ["envoy", "deploy/envoy.yaml"]
-        .map(|path| files(path, "yaml"))
-        .concat()
-    {
+    for path in files("envoy", "yaml") {
         let text = read(&path);
         let has_redis = text.contains("\"redis\": {") || text.contains("format: compact");
         if has_redis && !path.starts_with("envoy/recipes") {
@@ -107,7 +104,7 @@ fn configurations_with_labels() -> Vec<(String, String)> {
 fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
     let labelled = configurations_with_labels();
     // The lower bound shows that the search for files has worked.
-    assert!(labelled.len() >= 10, "{}", labelled.len());
+    assert!(labelled.len() >= 9, "{}", labelled.len());
 
     // Each file must give the same claim with and without its line of labels.
     for (name, text) in labelled {

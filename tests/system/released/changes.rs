@@ -17,6 +17,24 @@ struct Change {
 
 const CHANGES: &[Change] = &[
     Change {
+        releases: &["0.11.0"],
+        fixtures: &["project"],
+        facts: "deploy/compose.yaml",
+        reason: "that demo stopped Envoy without a drain, and the root's compose.yaml replaces it",
+    },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["project"],
+        facts: "deploy/envoy.yaml",
+        reason: "that demo stopped Envoy without a drain, and the root's compose.yaml replaces it",
+    },
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["project"],
+        facts: "deploy/payments.py",
+        reason: "that demo stopped Envoy without a drain, and the root's compose.yaml replaces it",
+    },
+    Change {
         releases: &["0.1.0"],
         fixtures: &["requests"],
         facts: "host with a final dot: fingerprint",

@@ -20,9 +20,7 @@ const MARK: &str = "\n======== ";
 /// it.
 fn collect(release: Build) -> String {
     let source = release.source();
-    let mut paths = ["envoy", "deploy/envoy.yaml"]
-        .map(|folder| files(source.join(folder), "yaml"))
-        .concat();
+    let mut paths = files(source.join("envoy"), "yaml");
 
     let corpus = std::fs::read_dir(source.join("fuzz/corpus/config"))
         .unwrap()

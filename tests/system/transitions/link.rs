@@ -171,7 +171,6 @@ async fn the_printed_parts_and_the_shipped_files_have_the_key_with_their_link() 
 
 fn assert_shipped_files_have_the_layer_only_with_a_redis_proxy() {
     let mut bootstraps: Vec<String> = files("envoy", "yaml").iter().map(read).collect();
-    bootstraps.push(read("deploy/envoy.yaml"));
     bootstraps.retain(|text| text.contains("\nstatic_resources:"));
 
     assert!(bootstraps.iter().any(|text| text.contains("RedisProxy")));

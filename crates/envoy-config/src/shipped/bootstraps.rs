@@ -156,13 +156,6 @@ pub fn redis_cluster() -> Bootstrap {
     }
 }
 
-pub fn compose() -> Bootstrap {
-    let mut bootstrap = linked(about!("compose"), link(Socket::new("redis", REDIS_PORT)));
-    bootstrap.listener.address = Socket::new("0.0.0.0", PORT);
-    bootstrap.service.address = Socket::new("payments", SERVICE_PORT);
-    bootstrap
-}
-
 pub fn first_story() -> Result<Bootstrap, ScanError> {
     Ok(example(
         about!("first-story"),

@@ -87,7 +87,6 @@ pub fn shipped() -> Result<Vec<(&'static str, String)>, saphyr::ScanError> {
             "deploy/helm/envoy-idempotency/files/trace-headers.yaml",
             format!("[{}]", Tracing::HEADERS.join(", ")),
         ),
-        file("deploy/envoy.yaml", bootstraps::compose()),
         file("envoy/recipes/webhooks.yaml", bootstraps::webhooks()?),
         file("envoy/recipes/apis.yaml", bootstraps::apis()?),
         file("scripts/story/embedded.yaml", bootstraps::first_story()?),

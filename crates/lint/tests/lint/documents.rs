@@ -85,10 +85,7 @@ struct Source {
 fn sources(scratch: &Scratch) -> Vec<Source> {
     let name = |path: &Path| path.to_str().unwrap().to_owned();
     let mut sources = vec![];
-    for path in ["envoy", "deploy/envoy.yaml"]
-        .map(|path| files(path, "yaml"))
-        .concat()
-    {
+    for path in files("envoy", "yaml") {
         sources.push(Source {
             name: name(&path),
             text: read(&path),
