@@ -23,14 +23,14 @@ MAKE_PARTS = MAKE=$(MAKE) scripts/make-parts.sh
 # The CLI embeds this file, so each target that builds the CLI depends on `build`.
 export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
 
-# `make demo HOST=native` and `make e2e HOST=native` load the native module, HOST=mixed one of each. Some shells set HOST to the machine's name.
+# `make demo HOST=native` loads the native module. Some shells set HOST to the machine's name.
 export IDEMPOTENCY_HOST := $(if $(filter command,$(origin HOST)),$(HOST),wasm)
 NATIVE_IF_ASKED := $(if $(filter wasm,$(IDEMPOTENCY_HOST)),,native)
 
 include make/tools.mk make/test.mk make/check.mk make/demo.mk make/release.mk make/bench.mk make/generate.mk
 
 # What a user or a new contributor needs.
-COMMON_TARGETS := setup run demo console build cli check-config quick test test-full book clean
+COMMON_TARGETS := setup run demo console build cli quick test test-full book clean
 ALL_HELP = sed -n 's/^\#\#@ \(.*\)/\n\1/p; s/^\([a-z][a-z0-9-]*\):[^\#]*\#\# \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
 
 .PHONY: help
@@ -39,7 +39,7 @@ help:
 	@echo
 	@for target in $(COMMON_TARGETS); do $(ALL_HELP) | grep "^  make $$target[[:blank:]]"; done | expand -t 22
 	@echo
-	@echo '`make help-all` also lists the targets for single tests, benchmarks and releases.'
+	@echo '`make help-all` also lists the targets for long tests, benchmarks and releases.'
 
 .PHONY: help-all
 help-all:

@@ -1,19 +1,7 @@
 # Linters, and the other checks that are no tests of Cargo.
 
-# These are older than the check with shellcheck, which every other script gets.
+# These get only a check of their syntax, and every other script gets shellcheck.
 EXEMPT_SCRIPTS := .ci/run $(addprefix scripts/,check-profile.sh install-envoy.sh install-prometheus.sh setup-rust.sh test-dist.sh)
-
-# `make check-config rules.json` and `make check-config FILE=rules.json` are the same.
-ifeq (check-config,$(firstword $(MAKECMDGOALS)))
-CHECKED := $(wordlist 2,$(words $(MAKECMDGOALS)),$(MAKECMDGOALS))
-FILE ?= $(CHECKED)
-export FILE
-ifneq (,$(CHECKED))
-.PHONY: $(CHECKED)
-$(CHECKED):
-	@:
-endif
-endif
 
 # Clippy never runs the module in the CLI, so it doesn't wait for a new one.
 EMPTY_MODULE := $(CURDIR)/target/empty.wasm
@@ -21,14 +9,8 @@ ANY_MODULE = IDEMPOTENCY_MODULE="$(or $(wildcard $(IDEMPOTENCY_MODULE)),$(EMPTY_
 
 ##@ Check
 
-.PHONY: check-config
-check-config: ## check the filter's settings, or a whole Envoy file: make check-config FILE.json
-	@[ -n "$$FILE" ] || { echo 'usage: make check-config FILE.json (or FILE="a path with spaces.json")' >&2; exit 2; }
-	@$(MAKE) --silent build >&2
-	@cargo run --locked --package idempotency-cli -- validate "$$FILE"
-
 .PHONY: lint
-lint: clippy lint-rest ## run clippy, rustdoc, shellcheck, ruff, mypy and eslint
+lint: clippy lint-tools lint-modules lint-rustdoc lint-scripts ## run clippy, rustdoc, shellcheck, ruff, mypy and eslint
 
 .PHONY: licences
 licences: ## check the licences of the crates that ship against deny.toml
@@ -40,10 +22,6 @@ licences: ## check the licences of the crates that ship against deny.toml
 CHECKS := compiled-once lint-scripts lint-workflows licences book planted
 # These can run beside the tests: they download nothing, and never lock the tests' build folder.
 IDLE_CHECKS := fmt-check clippy-apart lint-modules lint-rustdoc
-
-.PHONY: checks
-checks:
-	@$(MAKE_PARTS) $(IDLE_CHECKS) $(CHECKS)
 
 # With the selections of `make test`, and some without the CLI.
 .PHONY: compiled-once
@@ -69,15 +47,8 @@ any-module:
 	@scripts/setup-rust.sh
 	@mkdir -p target; [ -f "$(EMPTY_MODULE)" ] || printf '\0asm\1\0\0\0' >"$(EMPTY_MODULE)"
 
-.PHONY: lint-rest
-lint-rest: lint-tools lint-modules lint-rustdoc lint-scripts
-
 .PHONY: lint-scripts
 lint-scripts: lint-tools lint-shell lint-python lint-types lint-javascript
-
-.PHONY: lint-tools
-lint-tools:
-	@scripts/require.sh shellcheck python3 pip node npm
 
 # A folder of their own, so that they can run beside a build of the tests.
 clippy-apart lint-modules lint-rustdoc: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
@@ -113,7 +84,7 @@ lint-types:
 	    $(wildcard $(patsubst %,examples/%/*.py,grpc streams web webhooks))
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null tests/systemd
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --cache-dir /dev/null tests/containers
-	@# They import intent.py, which is older than this check.
+	@# They import intent.py, which this check leaves out.
 	PYTHONPATH=$$(scripts/tool.sh mypy) python3 -m mypy --strict --ignore-missing-imports --follow-imports skip --cache-dir /dev/null \
 	    examples/clients/pay.py examples/clients/with_*.py
 

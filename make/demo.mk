@@ -9,16 +9,8 @@ DEMO := $(WITH_NATIVE) "$(TARGET_DIR)/debug/demo"
 demo: run-tools setup build-demo $(NATIVE_IF_ASKED) ## run the longer story, with a crash and clients that leave; PORT=… ONCE=1
 	@$(DEMO)
 
-.PHONY: run-redis
-run-redis: run-tools setup-redis setup build-demo $(NATIVE_IF_ASKED) ## run the demo with two Envoys on one Redis, and kill one of them; ONCE=1
-	@$(DEMO) redis
-
-.PHONY: run-cluster
-run-cluster: run-tools setup-redis setup build-demo $(NATIVE_IF_ASKED) ## run the demo on a Redis Cluster of six nodes, and kill one of them; ONCE=1
-	@$(DEMO) cluster
-
 .PHONY: console
-console: run-tools setup-redis setup build-demo $(NATIVE_IF_ASKED) ## show the console on the demo's data, with a failed charge to resolve; ONCE=1
+console: run-tools redis-tools setup build-demo $(NATIVE_IF_ASKED) ## show the console on the demo's data, with a failed charge to resolve; ONCE=1
 	@$(DEMO) console
 
 .PHONY: build-demo

@@ -3,7 +3,7 @@
 ##@ Regenerate
 
 .PHONY: configurations
-configurations: ## the files of envoy/, deploy/ and scripts/story/, from crates/envoy-config
+configurations: ## the files of envoy/, deploy/helm/ and scripts/story/, from crates/envoy-config
 	UPDATE_CONFIGURATIONS=1 $(CARGO_TEST) --test deploy configurations::
 
 .PHONY: reference
@@ -11,7 +11,7 @@ reference: any-module ## the pages on commands, settings, findings, metrics and 
 	$(ANY_MODULE) UPDATE_REFERENCE=1 $(CARGO_TEST) --test reference
 
 .PHONY: native-profile
-native-profile: setup setup-redis build ## the profile that guides the compiler in `make native`; installs rustup's llvm-tools
+native-profile: setup redis-tools build ## the profile that guides the compiler in `make native`; installs rustup's llvm-tools
 	rustup component add llvm-tools
 	CARGO_TARGET_DIR=target/profile scripts/build-native.sh target/profile/libidempotency.so --instrumented
 	@rm -f target/profile/*.profraw
@@ -20,6 +20,6 @@ native-profile: setup setup-redis build ## the profile that guides the compiler 
 	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output crates/native/profile.profdata target/profile/*.profraw
 
 .PHONY: released-fixtures
-released-fixtures: setup setup-redis build ## the missing fixtures in tests/system/released/, with the newest release
+released-fixtures: setup redis-tools build ## the missing fixtures in tests/system/released/, with the newest release
 	@scripts/build-releases.sh
 	@RECORD_RELEASED=1 $(CARGO_TEST) --test released -- $(ARGS)

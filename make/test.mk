@@ -35,37 +35,7 @@ NATIVE_ONLY := native_only:: redis::replicas::
 
 TRANSITIONS := $(CARGO_TEST) --test main -- transitions::under_load:: --nocapture
 
-##@ Test a part
-
-.PHONY: unit
-unit: setup-redis ## run the tests of the libraries, also the large sizes, with Cargo and Redis alone
-	@$(LIBRARY_TEST) --test flood -- $(addprefix --skip ,$(WITH_OTHER_PROGRAM))
-
-.PHONY: e2e
-e2e: setup setup-redis setup-webdis setup-prometheus setup-node build build-test-hooks $(NATIVE_IF_ASKED) ## run the tests on a real Envoy; ARGS='name --nocapture' HOST=native
-	@$(WITH_NATIVE) $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(if $(filter native,$(IDEMPOTENCY_HOST)),$(SKIP_WASM_ONLY),$(addprefix --skip ,$(NATIVE_ONLY)))
-
-.PHONY: e2e-reader
-e2e-reader: setup setup-redis build build-test-hooks ## run some of them behind a body reader, in one VM and in two
-	IDEMPOTENCY_BODY=reader $(CARGO_TEST) --test e2e -- exchanges::requests:: exchanges::bad_input::random:: execution::direct::
-	IDEMPOTENCY_BODY=reader-apart $(CARGO_TEST) --test e2e -- chaos::storms::
-
-.PHONY: cli-test
-cli-test: setup setup-redis setup-prometheus build build-test-hooks build-tests ## test the CLI, its libraries, and the fixtures of the releases; ARGS=… as for e2e
-	@scripts/require.sh curl
-	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --no-fail-fast --lib --bin idempotency $(addprefix --test ,guarantees lint main manifest reference released verify) \
-	    -- $(or $(ARGS),--skip postgres:: --skip history:: --skip under_load::)
-	@$(if $(ARGS),,$(CARGO_TEST) --test main -- history:: under_load:: --test-threads 1)
-
-.PHONY: native-test
-native-test: setup setup-redis build build-test-hooks validate-native ## test the native module, alone and on one Redis with the Wasm module
-	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) $(addprefix --test ,connections envoy flood redis replicas table)
-	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test e2e -- $(NATIVE_ONLY)
-	@$(MAKE) repeat-on-native
-
-.PHONY: test-mesh
-test-mesh: setup setup-redis build build-tests ## test the Helm chart with a Kubernetes API server and Envoy; MESH_CRDS=FOLDER ARGS=… as for e2e
-	@$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test mesh -- $(ARGS)
+##@ Test against a cluster or a release
 
 .PHONY: cluster-test
 cluster-test: ONLY_SOME_CASES = $(filter --only%,$(ARGS))
@@ -83,21 +53,6 @@ $(RELEASED_IMAGES):
 	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; git archive 27851234 | tar --extract --directory "$$source"; \
 	env -u IDEMPOTENCY_MODULE -u MAKEFLAGS make -C "$$source" images; mkdir -p target; mv "$$source/dist/images" $@
 
-.PHONY: browser-test
-browser-test: setup setup-redis setup-chromium build ## test the console in Chromium; SCREENSHOTS=1 ARGS=… as for e2e
-	@$(CARGO_TEST) --test browser -- $(ARGS)
-
-.PHONY: book-test
-book-test: setup build ## follow the examples of the manual; ARGS=… as for e2e
-	@scripts/require.sh curl nginx postgres redis-server
-	@$(CARGO_TEST) --test book -- $(ARGS)
-
-.PHONY: overload
-overload: setup setup-redis build build-tests ## run the overload tests on both builds, one at a time; ARGS=… as for e2e
-	@for host in wasm native; do \
-	    $(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=$$host $(CARGO_TEST) --test e2e -- $(or $(ARGS),overload::) --test-threads 1; \
-	done
-
 # The released module lets the router retry under the chart's default values, so that test of the mesh is left out.
 .PHONY: compat
 compat: compat-tools setup build ## run the newest release beside today's build, upgrade it, and roll back
@@ -106,11 +61,6 @@ compat: compat-tools setup build ## run the newest release beside today's build,
 	@$(WITH_PRECOMPILED_RELEASE) $(CARGO_TEST) --test compat -- $(ARGS)
 	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASE) TRANSITIONS_OLD_MODULE=$(RELEASED_MODULE) $(TRANSITIONS))
 	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASE) IDEMPOTENCY_WASM=$(RELEASED_MODULE) $(CARGO_TEST) --test mesh -- backstop:: losses:: --skip dry_run:: --skip with_the_default_values)
-
-.PHONY: transitions
-transitions: setup setup-redis build ## edit, restart and roll back two Envoys under load; SEED=… MINUTES=0
-	@scripts/require.sh curl
-	@$(WITH_PRECOMPILED) TRANSITIONS_MINUTES=$(MINUTES) TRANSITIONS_SEED=$(SEED) $(TRANSITIONS)
 
 ##@ Test for longer
 
@@ -124,11 +74,6 @@ chaos: chaos-tools setup build build-test-hooks build-tests ## break and overloa
 	done
 	HISTORY_MINUTES=$(or $(MINUTES),10) HISTORY_SEED=$(SEED) $(CARGO_TEST) --test main -- history:: --nocapture --test-threads 1
 	TRANSITIONS_MINUTES=$(or $(MINUTES),10) TRANSITIONS_SEED=$(or $(SEED),$$(date +%s)) $(TRANSITIONS)
-
-.PHONY: model
-model: ## run the random model with a larger budget; RUNS=50000 STEPS=160 SEED=…
-	MODEL_RUNS=$(or $(RUNS),50000) MODEL_STEPS=$(or $(STEPS),160) MODEL_SEED=$(or $(SEED),$$(date +%s)) \
-	    cargo test --locked --release --test worker -- model::large:: model::late:: --nocapture
 
 .PHONY: fuzz
 fuzz: fuzz-tools ## look for inputs that break a parser; TARGET=resp SECONDS=20 RUNS=…
@@ -147,13 +92,13 @@ clients: client-tools setup build build-test-hooks ## run the client guide's cod
 
 # The clock's thread never ends.
 .PHONY: native-miri
-native-miri: miri-tools ## run Miri over the native module's `unsafe` code, with rustup's nightly; ARGS=… as for e2e
+native-miri: miri-tools ## run Miri over the native module's `unsafe` code, with rustup's nightly; ARGS=NAME
 	@rustup run nightly cargo --version >/dev/null 2>&1 || rustup toolchain install nightly --profile minimal --component miri,rust-src
 	rustup component add --toolchain nightly miri rust-src
 	MIRIFLAGS='-Zmiri-ignore-leaks -Zmiri-permissive-provenance' cargo +nightly miri test --locked --package idempotency-native --lib -- $(ARGS)
 
 .PHONY: native-asan
-native-asan: asan-tools setup setup-prometheus build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=… as for e2e
+native-asan: asan-tools setup setup-prometheus build build-test-hooks ## run the e2e tests with the native module under AddressSanitizer; ARGS=NAME
 	@ENVOY_PATH=$$(scripts/tool.sh envoy) IDEMPOTENCY_HOST=native scripts/asan.sh $(CARGO_TEST) --test e2e -- --skip overload:: $(ARGS) $(SKIP_WASM_ONLY)
 
 # The parts of other targets, which `make help-all` leaves out.
@@ -191,10 +136,6 @@ NOT_FIRST = not (kind(lib) | kind(cdylib) $(foreach name,$(FIRST_TESTS),| binary
 # Each test that `make test` leaves out, once, but for the longest.
 OTHER_TESTS := doc-test validate validate-native story on-precompiled on-unchanged-envoy
 
-.PHONY: other-tests
-other-tests:
-	@$(MAKE_PARTS) $(OTHER_TESTS)
-
 # The examples in doc comments, which cargo-nextest can't run.
 .PHONY: doc-test
 doc-test: build-tests
@@ -223,17 +164,19 @@ test-repeats: repeat-tools e2e-reader repeat-on-native
 	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test e2e --test main -- --skip postgres:: exchanges::requests:: failures::outcomes:: failures::guarantees:: \
 	    shipped_configurations:: redis_pair::both_builds:: run:: install:: under_run:: databases::sqlite::
 
+.PHONY: e2e-reader
+e2e-reader: setup redis-tools build build-test-hooks
+	IDEMPOTENCY_BODY=reader $(CARGO_TEST) --test e2e -- exchanges::requests:: exchanges::bad_input::random:: execution::direct::
+	IDEMPOTENCY_BODY=reader-apart $(CARGO_TEST) --test e2e -- chaos::storms::
+
 .PHONY: repeat-on-native
-repeat-on-native: setup setup-redis build-test-hooks build-tests
+repeat-on-native: setup redis-tools build-test-hooks build-tests
 	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(SKIP_WASM_ONLY) \
 	    requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: compact_records:: lifecycle:: detached:: detached_equivalence:: grpc:: recipes::apis:: \
 	    recipes::mcp:: any_size:: changed_routes:: event_streams:: exchanges::neighbours:: timeout_handlers:: also_native::
 	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test main -- shadow::envoys::also_native:: shadow::predictions::also_native::
 	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- \
 	    both_builds:: records::envoy::
-
-.PHONY: cli-and-native-test
-cli-and-native-test: cli-test native-test
 
 # Build target/test-hooks/idempotency.wasm: the filter with fault injection.
 .PHONY: build-test-hooks
@@ -253,8 +196,3 @@ build-tests: build
 build-native-hooks:
 	cargo build --locked --package idempotency-native --features test-hooks --target-dir target/hooks-build
 	@install -C -D -m 0644 target/hooks-build/debug/libidempotency_native.so target/test-hooks/libidempotency.so
-
-# Check the dashboard's queries. Grafana draws observability/dashboard.json.
-.PHONY: dashboard-image
-dashboard-image:
-	@$(MAKE) e2e ARGS=observability::

@@ -17,7 +17,6 @@ NATIVE_MODULE_FOLDER = (r"SEARCH_PATH=dist\b", "SEARCH_PATH=native/linux-$(uname
 # What the examples say about the repository, and what holds in a release instead.
 RELOCATIONS = [
     (r"make (build|native) && ", ""),
-    (r"`make check-config`", "`idempotency validate`"),
     (FRAMING, "examples/framing.wat"),
     (r"the project's root", "the release's root"),
     (r"\bdist/", ""),

@@ -284,9 +284,9 @@ mod git {
     #[test]
     fn released_fixtures_and_the_corpus_are_never_converted() {
         let mut files = Repository::new().files();
-        // There are more than 400 fixtures, so fewer would mean that the search is broken.
+        // There are more than 250 fixtures, so fewer would mean that the search is broken.
         let fixtures = files.iter().filter(|file| file.is_released_fixture());
-        assert!(fixtures.count() > 400);
+        assert!(fixtures.count() > 250);
 
         files.retain(|file| file.is_raw_data() && file.attributes != "-text");
 

@@ -25,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The test builds the images of an earlier release.
+          # The test builds the images of the newest release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # This job has no container, and the runner's own Rust and Helm change with its image.

@@ -46,8 +46,8 @@ pub async fn tell(story: &mut Story) -> Case {
         .page
         .chapter("A payment succeeds, and its retry gets the same response");
     let order = pay("/payments", "order-1", 1200);
-    let first = story.play(0, &order, Executed(201), 1).await;
-    story.play(0, &order, Replayed(&first), 1).await;
+    let first = story.play(&order, Executed(201), 1).await;
+    story.play(&order, Replayed(&first), 1).await;
 
     story
         .page
@@ -58,10 +58,10 @@ pub async fn tell(story: &mut Story) -> Case {
         .page
         .chapter("A handler charges the card and then fails");
     let request = pay("/payments/charge-then-fail", "order-3", 4900);
-    story.play(0, &request, Executed(500), 1).await;
+    story.play(&request, Executed(500), 1).await;
     story.decided(&request).await;
     let refusal = story
-        .play(0, &request, Refused(424, "failed", Some("status")), 1)
+        .play(&request, Refused(424, "failed", Some("status")), 1)
         .await;
     Case {
         request,
@@ -100,7 +100,7 @@ impl Case {
             body: body.into_bytes(),
             ..Response::default()
         };
-        story.play(0, &self.request, Replayed(&entered), 1).await;
+        story.play(&self.request, Replayed(&entered), 1).await;
     }
 
     pub fn invitation(&self, envoy: &Proxy, console: &Console) -> String {

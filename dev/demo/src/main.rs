@@ -1,7 +1,7 @@
-//! `make demo`, `make run-redis` and `make run-cluster`: real Envoys with the filter in front of a
-//! demo payments service, and a story for each store. Every response and execution count is
-//! checked; the exit status is 1 if one differs. `make run UPSTREAM=HOST:PORT` puts the filter in
-//! front of a service of the user's. `make console` shows the console.
+//! `make demo`: a real Envoy with the filter in front of a demo payments service. Every response
+//! and execution count is checked; the exit status is 1 if one differs. `make run
+//! UPSTREAM=HOST:PORT` puts the filter in front of a service of the user's. `make console` shows
+//! the console.
 #![allow(
     clippy::disallowed_names,
     clippy::expect_used,
@@ -11,12 +11,10 @@
     reason = "a program that runs in real time and ends at the first failure"
 )]
 
-mod cluster;
 mod command;
 mod console;
 mod page;
 mod proxy;
-mod redis;
 mod running;
 mod service;
 mod settle;
@@ -28,15 +26,14 @@ use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use testkit::redis_cluster::SHARDS;
-use testkit::{Envoy, Port, Redis, RedisCluster, native, replace_text, shipped};
+use testkit::{Envoy, Port, Redis, native, shipped};
 use tokio::signal::unix::{SignalKind, signal};
 
 use command::Started;
 use proxy::Proxy;
 use running::{Envoys, Running, ended};
 use service::Service;
-use story::{Story, name};
+use story::Story;
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -75,8 +72,6 @@ async fn play() -> Option<Running> {
         });
     }
     match std::env::args().nth(1).as_deref() {
-        Some("redis") => on_redis().await,
-        Some("cluster") => on_redis_cluster().await,
         Some("console") => with_the_console().await,
         _ => on_one_envoy().await,
     }
@@ -217,7 +212,7 @@ async fn on_one_envoy() -> Option<Running> {
         }
     );
 
-    let mut story = Story::new(service, envoys.proxies());
+    let mut story = Story::new(service, envoy.clone());
     single::tell(&mut story, &mut envoys).await;
 
     let mut lines =
@@ -259,69 +254,6 @@ async fn on_one_envoy() -> Option<Running> {
     conclude(story, envoys, lines.join("\n"), ()).await
 }
 
-async fn on_redis() -> Option<Running> {
-    let service = Service::start();
-    // Redis syncs each write before acknowledging it.
-    let mut redis = Redis::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await;
-
-    let start = async || {
-        let service = [service.fake_service().addr()];
-        let redis = [redis.addr()];
-        let mut bootstrap = shipped(
-            "envoy/redis.yaml",
-            &[("payments", &service), ("redis", &redis)],
-        );
-        let lease = format!("\"lock_ttl\": \"{}s\"", redis::LOCK_TTL.as_secs());
-        replace_text(&mut bootstrap, "\"lock_ttl\": \"60s\"", &lease);
-        Envoy::shipped(bootstrap).workers(2).start().await
-    };
-    let mut envoys = vec![start().await, start().await];
-
-    let mut story = introduce(service, &envoys);
-    println!(
-        "Redis             {}  (with appendfsync always)",
-        redis.addr()
-    );
-    println!(
-        "configuration     envoy/redis.yaml, with a lock_ttl of {} s",
-        redis::LOCK_TTL.as_secs()
-    );
-
-    redis::tell(&mut story, &mut envoys[0], &mut redis).await;
-    let inspect = format!("redis-cli -p {} KEYS 'idem:*'", redis.addr().port());
-    let invitation = invitation(&story.envoys, &inspect);
-    conclude(story, Envoys::Own(envoys), invitation, redis).await
-}
-
-async fn on_redis_cluster() -> Option<Running> {
-    let service = Service::start();
-    let mut cluster = RedisCluster::start(&[]).await;
-    let nodes = cluster.addrs();
-
-    let start = async || {
-        let service = [service.fake_service().addr()];
-        let bootstrap = shipped(
-            "envoy/redis-cluster.yaml",
-            &[("payments", &service), ("redis", &nodes[..SHARDS])],
-        );
-        Envoy::shipped(bootstrap).workers(2).start().await
-    };
-    let envoys = vec![start().await, start().await];
-
-    let mut story = introduce(service, &envoys);
-    println!(
-        "Redis Cluster     primaries {:?}, replicas {:?}",
-        &nodes[..SHARDS],
-        &nodes[SHARDS..]
-    );
-    println!("configuration     envoy/redis-cluster.yaml");
-
-    cluster::tell(&mut story, &mut cluster).await;
-    let inspect = format!("redis-cli -p {} CLUSTER NODES", nodes[1].port());
-    let invitation = invitation(&story.envoys, &inspect);
-    conclude(story, Envoys::Own(envoys), invitation, cluster).await
-}
-
 async fn with_the_console() -> Option<Running> {
     let service = Service::start();
     let redis = Redis::start().await;
@@ -335,8 +267,10 @@ async fn with_the_console() -> Option<Running> {
             .await,
     ];
 
-    let mut story = introduce(service, &envoys);
     let envoy = Proxy::from(&envoys[0]);
+    println!("Envoy             http://{}", envoy.addr);
+    println!("payments service  http://{}", service.fake_service().addr());
+    let mut story = Story::new(service, envoy.clone());
     println!(
         "Redis             {}\nconfiguration     {}",
         redis.addr(),
@@ -353,28 +287,6 @@ async fn with_the_console() -> Option<Running> {
     let mut running = conclude(story, Envoys::Own(envoys), invitation, redis).await?;
     running.meanwhile = Box::pin(console::trickle(envoy, console));
     Some(running)
-}
-
-fn introduce(service: Service, envoys: &[Envoy]) -> Story {
-    for (via, envoy) in envoys.iter().enumerate() {
-        println!("Envoy {}           http://{}", name(via), envoy.addr());
-    }
-    println!("payments service  http://{}", service.fake_service().addr());
-    Story::new(service, envoys.iter().map(Proxy::from).collect())
-}
-
-fn invitation(envoys: &[Proxy], inspect: &str) -> String {
-    let headers = "-H 'Host: payments.example' -H 'Idempotency-Key: mine' -H 'x-account-id: me'";
-    let curls = envoys.iter().map(|envoy| {
-        format!(
-            "  curl -i http://{}/payments {headers} -d '{{}}'\n",
-            envoy.addr
-        )
-    });
-    format!(
-        "Everything is still running. Try it yourself; the host is part of a request's fingerprint:\n\n{}  {inspect}",
-        curls.collect::<String>()
-    )
 }
 
 /// Returns `None` if an expectation was not met.

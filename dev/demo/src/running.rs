@@ -30,7 +30,7 @@ impl Running {
 
 pub enum Envoys {
     OfTheCommand(Box<Started>),
-    /// Started by the demo, to kill one or to load the native module, which the command doesn't
+    /// Started by the demo, for the console or for the native module, which the command doesn't
     /// contain.
     Own(Vec<Envoy>),
 }

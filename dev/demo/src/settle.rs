@@ -16,14 +16,11 @@ pub async fn tell(story: &mut Story, command: &Started) {
     );
     let slow = pay("/settled/payments", "order-8", 800);
     story.service.hold();
-    story
-        .play(0, &slow, Refused(504, "in-flight", None), 1)
-        .await;
+    story.play(&slow, Refused(504, "in-flight", None), 1).await;
     story.service.let_go();
     let late = story.decided(&slow).await;
     story
         .play(
-            0,
             &slow,
             Replayed(&Response {
                 status: 201,
@@ -39,10 +36,10 @@ pub async fn tell(story: &mut Story, command: &Started) {
     let failing = Request::post("/settled/payments/charge-then-fail").key("order-9");
     let failing = failing.json(&json!({"order": ORDER, "amount": 900}));
     story.service.hold();
-    story.play(0, &failing, Executed(500), 1).await;
+    story.play(&failing, Executed(500), 1).await;
     story.decided(&failing).await;
     story
-        .play(0, &failing, Refused(424, "failed", Some("status")), 1)
+        .play(&failing, Refused(424, "failed", Some("status")), 1)
         .await;
     search(story, command);
 
@@ -50,7 +47,7 @@ pub async fn tell(story: &mut Story, command: &Started) {
         "`run --settle` asks the service what became of it, and the retry gets the answer",
     );
     story.service.let_go();
-    let is_settled = async || (story.envoys[0].ask(&failing).await.status != 424).then_some(());
+    let is_settled = async || (story.envoy.ask(&failing).await.status != 424).then_some(());
     poll_until(PATIENCE, "the record is settled", is_settled).await;
     story
         .page
@@ -58,7 +55,6 @@ pub async fn tell(story: &mut Story, command: &Started) {
     let body = story.service.latest_payment().to_string().into_bytes();
     story
         .play(
-            0,
             &failing,
             Replayed(&Response {
                 status: 201,

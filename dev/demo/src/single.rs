@@ -12,11 +12,11 @@ const DUPLICATES: usize = 50;
 pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
     let order = pay("/payments", "order-1", 1200);
     story.page.chapter("The first request reaches the service");
-    let first = story.play(0, &order, Executed(201), 1).await;
+    let first = story.play(&order, Executed(201), 1).await;
     story
         .page
         .chapter("A retry gets the same response, and the service does not run");
-    story.play(0, &order, Replayed(&first), 1).await;
+    story.play(&order, Replayed(&first), 1).await;
     // The native module has its records in memory.
     if let Envoys::OfTheCommand(command) = envoys {
         story
@@ -26,7 +26,7 @@ pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
         story
             .page
             .event("`idempotency run` was killed with SIGKILL, and started again");
-        story.play(0, &order, Replayed(&first), 1).await;
+        story.play(&order, Replayed(&first), 1).await;
     }
 
     story
@@ -34,7 +34,6 @@ pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
         .chapter("The same key with another body is refused");
     story
         .play(
-            0,
             &pay("/payments", "order-1", 9900),
             Refused(422, "mismatch", None),
             1,
@@ -43,13 +42,13 @@ pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
     story.page.chapter("A request without a key is refused");
     let keyless = order.clone().without("idempotency-key");
     story
-        .play(0, &keyless, Refused(400, "missing-key", None), 0)
+        .play(&keyless, Refused(400, "missing-key", None), 0)
         .await;
     story
         .page
         .chapter("The same key from another caller is another payment");
     let bobs = story
-        .play(0, &order.clone().account("bob"), Executed(201), 1)
+        .play(&order.clone().account("bob"), Executed(201), 1)
         .await;
     if bobs.body == first.body {
         story.page.verdict(
@@ -58,37 +57,37 @@ pub async fn tell(story: &mut Story, envoys: &mut Envoys) {
         );
     }
 
-    let workers = story.envoys[0].workers().await;
+    let workers = story.envoy.workers().await;
     story.page.chapter(&format!(
         "{DUPLICATES} concurrent duplicates on {workers} workers: one is executed"
     ));
     let order = pay("/payments", "order-2", 200);
     let executed = story.play_duplicates(&order, DUPLICATES).await;
-    story.play(0, &order, Replayed(&executed), 1).await;
+    story.play(&order, Replayed(&executed), 1).await;
 
     story
         .page
         .chapter("503 means \"not processed\": the retry runs again, and its success is stored");
     let flaky = pay("/payments/flaky", "order-3", 300);
-    story.play(0, &flaky, Executed(503), 1).await;
-    let second = story.play(0, &flaky, Executed(201), 2).await;
-    story.play(0, &flaky, Replayed(&second), 2).await;
+    story.play(&flaky, Executed(503), 1).await;
+    let second = story.play(&flaky, Executed(201), 2).await;
+    story.play(&flaky, Replayed(&second), 2).await;
 
     story
         .page
         .chapter("A handler charges the card and then fails: the retry must not charge again");
     let failing = pay("/payments/charge-then-fail", "order-4", 400);
-    story.play(0, &failing, Executed(500), 1).await;
+    story.play(&failing, Executed(500), 1).await;
     story
-        .play(0, &failing, Refused(424, "failed", Some("status")), 1)
+        .play(&failing, Refused(424, "failed", Some("status")), 1)
         .await;
 
     story.page.chapter(
         "A handler that rolls back fails under a rule with on_failure: release: the retry runs again",
     );
     let atomic = pay("/atomic/payments", "order-5", 500);
-    story.play(0, &atomic, Executed(500), 1).await;
-    story.play(0, &atomic, Executed(201), 2).await;
+    story.play(&atomic, Executed(500), 1).await;
+    story.play(&atomic, Executed(201), 2).await;
 
     clients_that_disconnect(story).await;
     if let Envoys::OfTheCommand(command) = envoys {
@@ -109,7 +108,7 @@ async fn clients_that_disconnect(story: &mut Story) {
     disconnect(story, &slow, "order-7").await;
     story.decided(&slow).await;
     story
-        .play(0, &slow, Refused(424, "failed", Some("client_gone")), 1)
+        .play(&slow, Refused(424, "failed", Some("client_gone")), 1)
         .await;
 }
 
@@ -122,7 +121,6 @@ pub async fn leave_and_retry(story: &mut Story, key: &str, amount: u32) {
     let replay = story.decided(&order).await;
     story
         .play(
-            0,
             &order,
             Replayed(&Response {
                 status: 201,
@@ -135,8 +133,8 @@ pub async fn leave_and_retry(story: &mut Story, key: &str, amount: u32) {
 
 /// Sends a request, and disconnects once it is executed.
 async fn disconnect(story: &mut Story, request: &testkit::Request, key: &str) {
-    story.show_request(0, request);
-    let pending = story.envoys[0].begin(request).await;
+    story.page.request(request, 1);
+    let pending = story.envoy.begin(request).await;
     story
         .service
         .fake_service()

@@ -1,10 +1,9 @@
 //! Helpers that send requests through Envoy and check each response and execution count.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use serde_json::json;
-use testkit::{PATIENCE, Protocol, Request, Response, all_at_once, burst, eventually, poll_until};
+use testkit::{PATIENCE, Protocol, Request, Response, burst, eventually, poll_until};
 
 use crate::page::Page;
 use crate::proxy::Proxy;
@@ -19,10 +18,10 @@ pub enum Expected<'a> {
     Refused(u16, &'static str, Option<&'static str>),
 }
 
-/// A service behind one or more Envoys.
+/// A service behind an Envoy.
 pub struct Story {
     pub service: Service,
-    pub envoys: Vec<Proxy>,
+    pub envoy: Proxy,
     pub page: Page,
     /// How often the service ran for each caller and key.
     runs: BTreeMap<[String; 2], usize>,
@@ -36,26 +35,24 @@ pub fn pay(path: &str, key: &str, amount: u32) -> Request {
 }
 
 impl Story {
-    pub fn new(service: Service, envoys: Vec<Proxy>) -> Self {
+    pub fn new(service: Service, envoy: Proxy) -> Self {
         Self {
             service,
-            envoys,
+            envoy,
             page: Page::new(),
             runs: BTreeMap::new(),
         }
     }
 
-    /// Sends a request through the Envoy number `via`, and checks the response and how often its
-    /// key has run by then.
+    /// Sends a request, and checks the response and how often its key has run by then.
     pub async fn play(
         &mut self,
-        via: usize,
         request: &Request,
         expected: Expected<'_>,
         runs: usize,
     ) -> Response {
-        self.show_request(via, request);
-        let response = self.envoys[via].ask(request).await;
+        self.page.request(request, 1);
+        let response = self.envoy.ask(request).await;
         self.check(request, &response, expected, runs);
         response
     }
@@ -64,56 +61,22 @@ impl Story {
     /// not 409.
     pub async fn decided(&self, request: &Request) -> Response {
         let decided =
-            async || Some(self.envoys[0].ask(request).await).filter(|answer| answer.status != 409);
+            async || Some(self.envoy.ask(request).await).filter(|answer| answer.status != 409);
         poll_until(PATIENCE, "the outcome is stored", decided).await
     }
 
-    /// Retries a request while it gets `refusal`, then expects it to execute.
-    pub async fn play_after(
-        &mut self,
-        via: usize,
-        request: &Request,
-        refusal: (u16, &str),
-        runs: usize,
-    ) -> Response {
-        let start = Instant::now();
-        self.show_request(via, request);
-
-        let mut refusals = 0;
-        let response = poll_until(PATIENCE, "the request is executed", async || {
-            let response = self.envoys[via].ask(request).await;
-            if (response.status, response.header("x-idempotency-refusal"))
-                != (refusal.0, Some(refusal.1))
-            {
-                return Some(response);
-            }
-            if refusals == 0 {
-                self.page.response("", &response);
-            }
-            refusals += 1;
-            tokio::time::sleep(Duration::from_millis(200)).await;
-            None
-        })
-        .await;
-
-        if refusals > 0 {
-            let seconds = start.elapsed().as_secs_f32();
-            self.page.event(&format!(
-                "refused {refusals} ×, executed after {seconds:.1} s"
-            ));
-        }
-        self.check(request, &response, Expected::Executed(201), runs);
-        response
-    }
-
-    /// Sends concurrent duplicates through all Envoys and returns the executed response. The
+    /// Sends concurrent duplicates and returns the executed response. The
     /// service waits until a duplicate waits for it, which guarantees an overlap.
     pub async fn play_duplicates(&mut self, request: &Request, count: usize) -> Response {
         self.page.request(request, count);
         self.service.hold();
 
-        let (share, before) = (count / self.envoys.len(), self.metric("waited").await);
-        let send = |envoy: &Proxy| burst(envoy.addr, Protocol::Http1, vec![request.clone(); share]);
+        let before = self.metric("waited").await;
+        let duplicates = burst(
+            self.envoy.addr,
+            Protocol::Http1,
+            vec![request.clone(); count],
+        );
         let overlap = async {
             eventually("a duplicate waits", async || {
                 self.metric("waited").await > before
@@ -121,10 +84,10 @@ impl Story {
             .await;
             self.service.let_go();
         };
-        let (responses, ()) = tokio::join!(all_at_once(self.envoys.iter().map(send)), overlap);
+        let (responses, ()) = tokio::join!(duplicates, overlap);
 
         let mut groups: [Vec<Response>; 3] = Default::default();
-        for response in responses.into_iter().flatten() {
+        for response in responses {
             let response = response.expect("a response");
             let [executed, replayed, others] = &mut groups;
             match (response.status, response.is_replay()) {
@@ -150,13 +113,6 @@ impl Story {
         }
         self.count(request, 1, differences);
         executed
-    }
-
-    pub fn show_request(&self, via: usize, request: &Request) {
-        if self.envoys.len() > 1 {
-            println!("    through Envoy {}", name(via));
-        }
-        self.page.request(request, 1);
     }
 
     fn check(
@@ -222,41 +178,24 @@ impl Story {
         );
     }
 
-    /// The sum over all Envoys.
-    pub async fn metric(&self, name: &str) -> u64 {
-        let mut sum = 0;
-        for envoy in &self.envoys {
-            sum += envoy.metrics().await.get(name).unwrap_or(&0);
-        }
-        sum
+    async fn metric(&self, name: &str) -> u64 {
+        self.envoy.metrics().await.get(name).copied().unwrap_or(0)
     }
 
     /// Prints the counters and returns whether all expectations were met. Prints Envoy's logs on
     /// failure.
     pub async fn conclude(&self) -> bool {
-        let mut sums = BTreeMap::<String, u64>::new();
-        for envoy in &self.envoys {
-            for (name, value) in envoy.metrics().await {
-                *sums.entry(name).or_default() += value;
-            }
-        }
-        sums.retain(|name, sum| *sum > 0 && !name.starts_with("capacity."));
-        let counters: Vec<String> = sums
+        let mut metrics = self.envoy.metrics().await;
+        metrics.retain(|name, value| *value > 0 && !name.starts_with("capacity."));
+        let counters: Vec<String> = metrics
             .iter()
-            .map(|(name, sum)| format!("{name} {sum}"))
+            .map(|(name, value)| format!("{name} {value}"))
             .collect();
 
         let met = self.page.conclude(&counters);
         if !met {
-            for (via, envoy) in self.envoys.iter().enumerate() {
-                eprintln!("\nThe log of Envoy {}:\n{}", name(via), envoy.log_text());
-            }
+            eprintln!("\nEnvoy's log:\n{}", self.envoy.log_text());
         }
         met
     }
-}
-
-/// Returns an Envoy's letter.
-pub fn name(via: usize) -> char {
-    char::from(b'A' + u8::try_from(via).unwrap_or_default())
 }

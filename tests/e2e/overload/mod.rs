@@ -1,7 +1,7 @@
 //! Overload on a real Envoy with one worker and default settings: bursts of requests, large
 //! responses, a slow path to Redis, stalls, a shard that hangs, and configuration pushes.
 //!
-//! `make overload` runs the named cases and a fixed set of storm rounds. With `OVERLOAD_MINUTES`
+//! `make test-rest` runs the named cases and a fixed set of storm rounds. With `OVERLOAD_MINUTES`
 //! the storm draws rounds for that long. `OVERLOAD_SEED` is the seed of the first of them, so
 //! `OVERLOAD_MINUTES=0 OVERLOAD_SEED=…` repeats one round.
 

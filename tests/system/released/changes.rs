@@ -15,7 +15,30 @@ struct Change {
     reason: &'static str,
 }
 
+const fn unused_target(facts: &'static str) -> Change {
+    Change {
+        releases: &["0.11.0"],
+        fixtures: &["project"],
+        facts,
+        reason: "neither the users' pages, CI nor a release calls this target",
+    }
+}
+
 const CHANGES: &[Change] = &[
+    unused_target("make book-test"),
+    unused_target("make browser-test"),
+    unused_target("make callgrind"),
+    unused_target("make check-config"),
+    unused_target("make cli-test"),
+    unused_target("make e2e"),
+    unused_target("make model"),
+    unused_target("make native-test"),
+    unused_target("make overload"),
+    unused_target("make run-cluster"),
+    unused_target("make run-redis"),
+    unused_target("make test-mesh"),
+    unused_target("make transitions"),
+    unused_target("make unit"),
     Change {
         releases: &["0.11.0"],
         fixtures: &["project"],

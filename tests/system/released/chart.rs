@@ -1,4 +1,4 @@
-//! The chart has each released value, with its default. `make test-mesh` also renders
+//! The chart has each released value, with its default. The test target `mesh` also renders
 //! `chart-values.txt`.
 
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! Repeats one core operation for `make callgrind`. Subtracting the instruction counts of two runs
-//! of different length cancels the startup cost.
+//! Repeats one core operation for the section `callgrind`. Subtracting the instruction counts of
+//! two runs of different length cancels the startup cost.
 //!
 //! `core_costs OPERATION TIMES`
 
