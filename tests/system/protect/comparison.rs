@@ -237,7 +237,7 @@ fn a_file_of_envoy_snippet_gets_only_a_heading_and_notes() {
 }
 
 /// `protect` keeps notes for its next comparison in the metadata of the last cluster.
-fn remove_notes(output: &mut serde_json::Value) {
+pub fn remove_notes(output: &mut serde_json::Value) {
     let clusters = output["static_resources"]["clusters"]
         .as_array_mut()
         .unwrap();

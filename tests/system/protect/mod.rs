@@ -24,6 +24,7 @@ mod report;
 mod running;
 mod secrets;
 mod section;
+mod snippet;
 mod split;
 mod stores;
 mod tls;

@@ -10,5 +10,5 @@ pub mod comparison;
 pub mod insertion;
 pub mod link;
 pub mod protected;
-mod store;
+pub mod store;
 pub mod text;

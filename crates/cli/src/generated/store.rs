@@ -8,36 +8,24 @@ use idempotency_options::{EnvoySection, envoy_address};
 use crate::exit::Failure;
 use crate::generated::link::{Connection, DEFAULT_CA};
 
+/// Only the output of `protect` tells the store service which prefix the filter uses.
+pub const KEY_PREFIX_ADVICE: &str =
+    "If you have set a key_prefix, give it to `serve-store` with --key-prefix";
+
 /// Returns `None` for the embedded store.
 pub fn for_envoy(section: &EnvoySection, config: &Config) -> Result<Option<Store>, Failure> {
     let Some(redis) = config.redis() else {
         return Ok(None);
     };
-    let seen_address = section.seen_by_envoy.address.as_deref();
 
-    if let Some(service) = section.store.service {
-        let address = verbatim(seen_address.unwrap_or(&service.to_string()), Protocol::Http)?;
+    if let Some(address) = service_address(section)? {
         return Ok(Some(Store::Service {
             name: redis.cluster.clone(),
             nodes: Endpoints::Nodes(Nodes::new([&address])),
         }));
     }
 
-    let mut addresses = Vec::new();
-    for url in &section.store.urls {
-        let address =
-            envoy_address(url).map_err(|why| Failure::usage(format!("envoy.store: {why}")));
-        addresses.push(address?);
-    }
-    if let Some(seen) = seen_address {
-        let seen = verbatim(seen, Protocol::Redis)?;
-        addresses.truncate(1);
-        for address in &mut addresses {
-            address.host.clone_from(&seen.host);
-            address.port = seen.port;
-        }
-    }
-
+    let addresses = redis_addresses(section)?;
     let is_tls = addresses.iter().any(|address| address.is_tls);
     let connection = Connection {
         addresses: &addresses,
@@ -55,6 +43,35 @@ pub fn for_envoy(section: &EnvoySection, config: &Config) -> Result<Option<Store
 
     let link = connection.link(redis, Platform::OwnEnvoy);
     Ok(Some(Store::Link(link)))
+}
+
+/// Where Envoy finds the store service, if there is one.
+pub fn service_address(section: &EnvoySection) -> Result<Option<Address>, Failure> {
+    let Some(service) = section.store.service else {
+        return Ok(None);
+    };
+
+    let seen = section.seen_by_envoy.address.as_deref();
+    verbatim(seen.unwrap_or(&service.to_string()), Protocol::Http).map(Some)
+}
+
+/// Where Envoy finds a Redis that it connects to itself.
+pub fn redis_addresses(section: &EnvoySection) -> Result<Vec<Address>, Failure> {
+    let mut addresses = Vec::new();
+    for url in &section.store.urls {
+        let address =
+            envoy_address(url).map_err(|why| Failure::usage(format!("envoy.store: {why}")));
+        addresses.push(address?);
+    }
+    if let Some(seen) = &section.seen_by_envoy.address {
+        let seen = verbatim(seen, Protocol::Redis)?;
+        addresses.truncate(1);
+        for address in &mut addresses {
+            address.host.clone_from(&seen.host);
+            address.port = seen.port;
+        }
+    }
+    Ok(addresses)
 }
 
 fn verbatim(text: &str, protocol: Protocol) -> Result<Address, Failure> {

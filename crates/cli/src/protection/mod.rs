@@ -5,7 +5,7 @@ pub mod comparison;
 pub mod files;
 mod hidden_values;
 mod known;
-mod password;
+pub mod password;
 mod regenerated;
 pub mod reported;
 
@@ -23,6 +23,7 @@ use crate::acceptance::Acceptance;
 use crate::exit::Failure;
 use crate::generated::comparison::Comparison;
 use crate::generated::protected::add_filter;
+use crate::generated::store::KEY_PREFIX_ADVICE;
 use crate::generated::text::{self, PROTECT_HEADING};
 use crate::last_output::notes::Notes;
 
@@ -137,19 +138,23 @@ fn no_section(settings: &ConfigFile) -> Failure {
 }
 
 /// Says how settings with this section `run` get into the user's own Envoy, and keep their records.
-fn advice_to_leave_run(run: &Node) -> &'static str {
+fn advice_to_leave_run(run: &Node) -> String {
     let is_on_sqlite = run
         .text_field("store")
         .is_some_and(|store| !store.contains("://"));
 
     if is_on_sqlite {
-        "`protect` can't use its SQLite file. To keep those records with your own Envoy, use `serve-store --store FILE` \
-         and `envoy-snippet --into FILE --store-service ADDRESS`. If you have set a key_prefix, give it to `serve-store` \
-         with --key-prefix. With another store, retries of earlier requests run again. Your Envoy's file must then do what the other settings of `run` did, such as forward_key_as"
+        format!(
+            "`protect` can't use its SQLite file. To keep those records with your own Envoy, use `serve-store --store \
+             FILE` and `envoy-snippet --into FILE --store-service ADDRESS`. {KEY_PREFIX_ADVICE}. With another store, \
+             retries of earlier requests run again. Your Envoy's file must then do what the other settings of `run` \
+             did, such as forward_key_as"
+        )
     } else {
         "To use your own Envoy, replace that section with `envoy: { file: envoy.yaml, store: URL }`. Name the same \
          store, and keep the rest of the file, so that retries still find their records. Your Envoy's file must then \
          do what the other settings of `run` did, such as forward_key_as"
+            .to_owned()
     }
 }
 

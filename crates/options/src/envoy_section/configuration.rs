@@ -52,7 +52,7 @@ impl EnvoySection {
             return Err(invalid("store.redis", why));
         }
         if let Some(name) = server_setting(|name| redis.get(name).is_some()) {
-            let why = "`protect` takes the server from envoy.store: remove this setting. A gateway and the native module need `envoy-snippet --into`";
+            let why = "envoy.store names the server: remove this setting. A gateway and the native module need `envoy-snippet --into`, and a file without `envoy`";
             return Err(invalid(&format!("store.redis.{name}"), why));
         }
         if redis.get("service").is_some() && self.store.service.is_none() {

@@ -14,8 +14,9 @@ use crate::generated::link::DEFAULT_CA;
 /// bootstrap. The parts are under `http_filters`, `bootstrap_extensions`, `layered_runtime`,
 /// `listeners` and `clusters`.
 ///
-/// For your own Envoy, you can use `protect` instead. It does the same as --into, but reads its
-/// options from a file.
+/// If the settings have the section `envoy`, the command takes the store from it, and refuses an
+/// option that contradicts it. With that section, you can also use `protect`. It does the same as
+/// --into, but reads all its options from the file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency envoy-snippet idempotency.yaml --into envoy.yaml --against protected.yaml --output protected.yaml\n  \

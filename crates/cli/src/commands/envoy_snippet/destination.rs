@@ -36,16 +36,20 @@ pub fn check(args: &Args) -> Result<(), Failure> {
         ));
     }
 
-    let destination = output_file(args).unwrap_or("/dev/stdout".as_ref());
-    for input in named_files(args) {
-        if is_one_file(input_path(input), destination) {
-            return Err(Failure::usage(format!(
-                "{} is also the output: it is still needed, so write to another file",
-                input.display()
-            )));
-        }
-    }
+    named_files(args)
+        .into_iter()
+        .try_for_each(|input| check_is_not_output(args, input))
+}
 
+pub fn check_is_not_output(args: &Args, input: &Path) -> Result<(), Failure> {
+    let destination = output_file(args).unwrap_or("/dev/stdout".as_ref());
+
+    if is_one_file(input_path(input), destination) {
+        return Err(Failure::usage(format!(
+            "{} is also the output: it is still needed, so write to another file",
+            input.display()
+        )));
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@ mod args;
 mod destination;
 mod heading;
 mod into;
+mod section;
 mod store;
 mod warnings;
 
@@ -23,14 +24,18 @@ pub use self::args::Args;
 use self::args::{Build, Topology};
 use self::destination::Delivery;
 use crate::exit::{Exit, Failure};
+use crate::generated::store::KEY_PREFIX_ADVICE;
 use crate::output::Output;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     destination::check(args)?;
 
     let mut file = ConfigFile::read(&args.file, args.filter.as_deref())?;
-    leave_out_envoy_section(args, &mut file)?;
-    let Loaded { json, config } = load(args, &file, output)?;
+    let section = section::take(args, &mut file)?;
+    let Loaded { json, config } = match &section {
+        Some(section) => section::load(section, &file, output)?,
+        None => load(args, &file, output)?,
+    };
     if !config.execute_else.is_empty() {
         return Err(Failure::usage(format!(
             "{}: execute_else: `envoy-snippet` makes the execution listeners itself: remove this setting",
@@ -39,7 +44,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
 
     let is_native = is_native_build(args, &config)?;
-    let store = store::from_args(args, &config, is_native, output)?;
+    let store = match &section {
+        Some(section) => section::store(args, section, &config)?,
+        None => store::from_args(args, &config, is_native, output)?,
+    };
     let module = module_path(args, is_native);
     let upstream = parse_upstream(&args.upstream)?;
     warnings::warn_of_unused_options(args, store.as_ref(), is_native, &upstream, output);
@@ -87,25 +95,6 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let delivery = Delivery::new(args, &text)?;
     delivery.send(serde_json::Map::new(), output)?;
     Ok(delivery.finish(output))
-}
-
-/// The flags take the place of the section `envoy`, so they must name a store if it does.
-fn leave_out_envoy_section(args: &Args, file: &mut ConfigFile) -> Result<(), Failure> {
-    let Some(section) = file.envoy.take() else {
-        return Ok(());
-    };
-
-    if !section.store.is_embedded() && args.redis.is_empty() && args.store_service.is_none() {
-        return Err(Failure::usage(
-            "the store under `envoy` is for `idempotency protect`: use that command, or name the same store. For \
-             Redis, pass --redis and --into, its login with --user and --password-file, and for TLS --tls and --ca. \
-             For PostgreSQL, pass --store-service, add `cluster: idempotency-store`, `service: {}` and `timeout: 4s` \
-             under store.redis, and set `execute_cluster: idempotency-execute`. If you have set a key_prefix, give it \
-             to `serve-store` with --key-prefix. With another store, retries of earlier requests run again",
-        ));
-    }
-    eprintln!("note: the field `envoy` is left out: only `idempotency protect` reads it");
-    Ok(())
 }
 
 /// Whether the snippet is for the native module. Fails if that build can't use the configured
@@ -213,8 +202,7 @@ fn print_notes_on_run(args: &Args, settings: &Settings, stays_on_database: bool)
     );
     if stays_on_database {
         eprintln!(
-            "note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`. If you have set a \
-             key_prefix, give it to that command with --key-prefix"
+            "note: your own Envoy reaches a file or PostgreSQL through `serve-store --store`. {KEY_PREFIX_ADVICE}"
         );
     }
 }
@@ -248,12 +236,12 @@ fn check_store_of_run(store: &resolved::Store) -> Result<(), Failure> {
     let options = match store {
         resolved::Store::Unnamed => return Ok(()),
         resolved::Store::Redis(_) => {
-            "--redis HOST:PORT, its login with --user and --password-file, and for TLS --tls and --ca"
+            "--redis HOST:PORT, its login with --user and --password-file, and for TLS --tls and --ca".to_owned()
         }
-        resolved::Store::Database(_) => {
-            "--store-service with the address of `serve-store --store`. If you have set a key_prefix, give it to that \
-             command with --key-prefix. With --redis HOST:PORT instead, the records stay behind, so retries of earlier requests run again"
-        }
+        resolved::Store::Database(_) => format!(
+            "--store-service with the address of `serve-store --store`. {KEY_PREFIX_ADVICE}. With --redis HOST:PORT \
+             instead, the records stay behind, so retries of earlier requests run again"
+        ),
     };
     Err(Failure::usage(format!(
         "the store under `run` is for that command: give Envoy {options}"

@@ -181,6 +181,6 @@ pub fn redis_address(text: &str) -> Result<Address, Failure> {
     }
 }
 
-fn parse_http(option: &str, text: &str) -> Result<Address, Failure> {
+pub fn parse_http(option: &str, text: &str) -> Result<Address, Failure> {
     Address::parse_http(text).map_err(|why| Failure::usage(format!("{option}: {why}")))
 }
