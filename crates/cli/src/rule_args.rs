@@ -71,12 +71,6 @@ pub enum OnAbandoned {
 }
 
 impl RuleArgs {
-    /// Renders the YAML of a configuration with these options. `preamble` is what stands above the
-    /// rules: the field `run` or `envoy`, and the store.
-    pub fn render_yaml(&self, scope: &Caller, preamble: Preamble, record_ttl: Duration) -> String {
-        self.starter(scope, preamble, record_ttl).to_string()
-    }
-
     /// Renders the configuration of `run` without a file. It differs from `init`'s only in comparing
     /// bodies byte by byte, because stored records have such fingerprints.
     pub fn render_for_flags(
@@ -90,7 +84,9 @@ impl RuleArgs {
         starter.to_string()
     }
 
-    fn starter<'a>(
+    /// The configuration with these options. `preamble` is what stands above the rules: the field
+    /// `run` or `envoy`, and the store.
+    pub fn starter<'a>(
         &'a self,
         scope: &'a Caller,
         preamble: Preamble,

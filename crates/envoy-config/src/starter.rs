@@ -67,7 +67,7 @@ pub struct LabelList {
 
 /// The top of the file, above the rules: the sections `run` or `envoy`, and `store`. It also has
 /// what the rules must know of their set-up.
-#[derive(Default, Template)]
+#[derive(Clone, Default, Template)]
 #[template(path = "starter/head.yaml", escape = "none")]
 pub struct Preamble {
     /// The section `run`; empty for none.
@@ -88,12 +88,14 @@ pub struct Preamble {
 }
 
 /// The embedded store.
+#[derive(Clone)]
 pub struct Memory {
     pub size: Size,
     /// The comments above its size. Each may have several lines.
     pub notes: [String; 2],
 }
 
+#[derive(Clone)]
 pub struct RunSetting {
     /// The comment above the setting, if not empty. It may have several lines.
     pub about: &'static str,

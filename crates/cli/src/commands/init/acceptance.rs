@@ -40,17 +40,11 @@ impl AcceptanceArgs {
     }
 }
 
-/// Fails if the new settings, `yaml` in the file `name`, have a finding that no comment accepts.
-pub fn check(name: &str, yaml: &str, config: &Config) -> Result<(), Failure> {
-    let file = File {
-        name: name.to_owned(),
-        bytes: yaml.into(),
-    };
-    let settings = ConfigFile::parse(file, None)?;
-
+/// Fails if the new `settings` have a finding that no comment accepts.
+pub fn check(settings: &ConfigFile, config: &Config) -> Result<(), Failure> {
     let findings = match &settings.envoy {
-        Some(section) => for_own_envoy(&settings, section)?,
-        None if settings.run.is_some() => for_run(&settings, config)?,
+        Some(section) => for_own_envoy(settings, section)?,
+        None if settings.run.is_some() => for_run(settings, config)?,
         None => Vec::new(),
     };
     if findings.is_empty() {

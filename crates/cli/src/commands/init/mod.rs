@@ -2,6 +2,7 @@
 //! recipes, as a file to edit.
 
 mod acceptance;
+mod draft;
 mod earlier_records;
 mod ejection;
 mod envoy;
@@ -17,13 +18,14 @@ use envoy_config::starter::{Memory, Preamble, RunSetting};
 use idempotency::config::{Config, ConfigErrors, MissingKey};
 use idempotency_manifest as manifest;
 use idempotency_options::{
-    Client, ConfigFile, EnvoySection, Given, Handling, ProxyOptions, Settings, StoreArgs,
-    for_envoy, parse_duration,
+    Client, ConfigFile, EnvoySection, Given, Handling, ProxyOptions, RunSection, Settings,
+    StoreArgs, for_envoy, parse_duration,
 };
 use idempotency_sql_store::ServerKind;
 use serde_json::json;
 
 use self::acceptance::AcceptanceArgs;
+use self::draft::Draft;
 use self::namespace::NamespaceArgs;
 use self::recipe::Rules;
 use crate::config_file::NAME;
@@ -156,26 +158,32 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args.rules.scope.is_none() && rules.needs_caller() {
         return Err(missing_scope());
     }
-    let yaml = if let Some(bootstrap) = &args.envoy {
-        envoy::yaml(args, bootstrap, &mut rules, output)?
+    let draft = if let Some(bootstrap) = &args.envoy {
+        envoy::draft(args, bootstrap, &mut rules, output)?
     } else if args.recipe.is_empty() {
-        starter_yaml(args)?
+        draft_starter(args)?
     } else {
-        from_recipes(args, &mut rules)?
+        draft_recipes(args, &mut rules)?
     };
-    let yaml = args.acceptance.add_comments(yaml);
+    let mut yaml = draft.render(args, &rules, true)?;
+
     let name = args.file.display().to_string();
-    let config = check(&name, &yaml, output)?;
-    args.namespace.check(&name, &yaml, &config, output)?;
-    acceptance::check(&name, &yaml, &config)?;
+    let file = parse(&name, &yaml)?;
+    let config = load(&file, output)?;
+    args.namespace.check(&file, &config, output)?;
+    acceptance::check(&file, &config)?;
     output.warn_of(idempotency_lint::rule_warnings(&config));
-    let yaml = ejection::without_harmful_wait(yaml, args, &config, output)?;
+
+    if ejection::is_wait_harmful(args, &config, output)? {
+        rules.remove_wait_for_service();
+        yaml = draft.render(args, &rules, false)?;
+    }
 
     let text = if name == "-" {
         yaml.clone()
     } else {
         output_file::write(args, &yaml)?;
-        next_steps(args, &rules, &config, &name)?
+        next_steps(args, &draft, &rules, &config, &name)
     };
 
     if args.proxy.settle.is_some() {
@@ -198,13 +206,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// What to tell the user after the file `name` was written.
-fn next_steps(args: &Args, rules: &Rules, config: &Config, name: &str) -> Result<String, Failure> {
+fn next_steps(args: &Args, draft: &Draft, rules: &Rules, config: &Config, name: &str) -> String {
     let mut lines = vec![format!("wrote {name}")];
-    lines.extend(
-        earlier_records::find(args)?
-            .as_deref()
-            .map(earlier_records::describe),
-    );
+    lines.extend(draft.earlier_file.as_deref().map(earlier_records::describe));
     if rules.has_webhooks() && args.is_in_memory() {
         lines.push(recipe::NEEDS_STORE.to_owned());
     }
@@ -229,7 +233,7 @@ fn next_steps(args: &Args, rules: &Rules, config: &Config, name: &str) -> Result
         lines.push(OWN_NAMESPACE.to_owned());
     }
     lines.push(format!("next: {}\n", args.next_command(name)));
-    Ok(lines.join("\n"))
+    lines.join("\n")
 }
 
 /// `shadow` finds only the user's own Envoy without a URL.
@@ -271,50 +275,58 @@ fn describe_prefix(path: &str) -> Option<String> {
     })
 }
 
-/// Generates the YAML of the starter configuration, which is used without `--recipe`.
-fn starter_yaml(args: &Args) -> Result<String, Failure> {
-    let scope = args.rules.scope.as_ref().ok_or_else(missing_scope)?;
+/// Drafts the starter configuration, which is used without `--recipe`.
+fn draft_starter(args: &Args) -> Result<Draft, Failure> {
+    args.rules.scope.as_ref().ok_or_else(missing_scope)?;
     let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
     let memory = Memory::plain(Size::sustaining(args.rate.unwrap_or(RATE), record_ttl));
 
-    let preamble = args.preamble(memory, args.rules.inline)?;
-    Ok(args.rules.render_yaml(scope, preamble, record_ttl))
+    args.draft(memory, args.rules.inline)
 }
 
-/// Applies the options to the recipes' rules, and generates the YAML of the configuration.
-fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
+/// Applies the options to the recipes' rules, and drafts their configuration.
+fn draft_recipes(args: &Args, rules: &mut Rules) -> Result<Draft, Failure> {
     if let Some(record_ttl) = args.record_ttl {
         rules.set_record_ttl(record_ttl)?;
     }
     rules.apply(&args.rules, args.proxy.upstream.is_some())?;
 
-    let preamble = args.preamble(rules.embedded_store(args.rate), !rules.has_detached())?;
-    Ok(rules.render_yaml(&args.rules, preamble))
+    args.draft(rules.embedded_store(args.rate), !rules.has_detached())
 }
 
-/// Checks the generated YAML by loading it as `run` or `protect` would. The files that it names
-/// need not exist yet.
-fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
-    let invalid = |why: String| {
-        Failure::usage(format!(
-            "nothing was written, because these options result in invalid settings: {why}"
-        ))
-    };
+fn invalid(why: impl std::fmt::Display) -> Failure {
+    Failure::usage(format!(
+        "nothing was written, because these options result in invalid settings: {why}"
+    ))
+}
 
+/// `ConfigFile::parse` would report the errors of `envoy` at lines of a file that is never written.
+fn parse(name: &str, yaml: &str) -> Result<ConfigFile, Failure> {
     let file = manifest::File {
         name: name.to_owned(),
         bytes: yaml.into(),
     };
-    // `ConfigFile::parse` would report these errors at lines of a file that is never written.
-    EnvoySection::read(&file.plugin(None)?, name)
-        .map_err(|errors| invalid(ConfigErrors(errors).to_string()))?;
+    let plugin = file.plugin(None)?;
+    let envoy =
+        EnvoySection::read(&plugin, name).map_err(|errors| invalid(ConfigErrors(errors)))?;
+    let run =
+        RunSection::read(&plugin, name).map_err(|errors| file.describe_errors(&plugin, &errors))?;
 
-    let file = ConfigFile::parse(file, None)?;
+    Ok(ConfigFile {
+        file,
+        plugin,
+        run,
+        envoy,
+    })
+}
+
+/// Loads the new file as `run` or `protect` would. The files that it names need not exist yet.
+fn load(file: &ConfigFile, output: &Output) -> Result<Config, Failure> {
     if let Some(section) = &file.envoy {
         return section
             .load(&file.plugin)
             .map(|completed| completed.config)
-            .map_err(|errors| invalid(ConfigErrors(errors).to_string()));
+            .map_err(|errors| invalid(ConfigErrors(errors)));
     }
 
     let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
@@ -322,7 +334,7 @@ fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
 
     if file.run.is_none() {
         return settings
-            .load(&file)
+            .load(file)
             .map(|loaded| loaded.config)
             .map_err(|error| invalid(error.0));
     }
@@ -330,7 +342,7 @@ fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
     settings
         .check_for_run(&file.plugin)
         .map(|completed| completed.config)
-        .map_err(|errors| invalid(ConfigErrors(errors).to_string()))
+        .map_err(|errors| invalid(ConfigErrors(errors)))
 }
 
 impl Args {
@@ -377,9 +389,9 @@ impl Args {
                 .is_some_and(|store| store.contains("://"))
     }
 
-    /// Builds the top of the file: the field `run`, or else the embedded store, whose size is
+    /// Drafts a file with the field `run`, or else with the embedded store, whose size is
     /// checked. `is_inline` says that no rule has a time limit of its own.
-    fn preamble(&self, memory: Memory, is_inline: bool) -> Result<Preamble, Failure> {
+    fn draft(&self, memory: Memory, is_inline: bool) -> Result<Draft, Failure> {
         if memory.size.max_records > MAX_RECORDS && self.is_in_memory() {
             let remedy = if self.recipe.is_empty() {
                 "Lower --rate or shorten --record-ttl"
@@ -394,13 +406,18 @@ impl Args {
         }
 
         let earlier_file = earlier_records::find(self)?;
-        Ok(Preamble {
+        let preamble = Preamble {
             run: self.run_settings(is_inline, earlier_file.as_deref())?,
             has_records_of_flags: earlier_file.is_some(),
             memory: self.is_in_memory().then_some(memory),
             is_shadow: self.is_shadow(),
             namespace: self.namespace.name.clone(),
             ..Preamble::default()
+        };
+        Ok(Draft {
+            options: self.rules.clone(),
+            preamble,
+            earlier_file,
         })
     }
 

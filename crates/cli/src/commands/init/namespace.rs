@@ -6,7 +6,6 @@
 use std::path::Path;
 
 use idempotency::config::Config;
-use idempotency_manifest::File;
 use idempotency_options::ConfigFile;
 use idempotency_records::store::{Kind, Store};
 use idempotency_runner::Note;
@@ -32,12 +31,11 @@ pub struct NamespaceArgs {
 }
 
 impl NamespaceArgs {
-    /// Fails if the store of the new settings, `yaml` in the file `name`, has a note that others use
-    /// their namespace. A store that can't be asked only causes a warning.
+    /// Fails if the store of the new `file` has a note that others use its namespace.
+    /// A store that can't be asked only causes a warning.
     pub fn check(
         &self,
-        name: &str,
-        yaml: &str,
+        file: &ConfigFile,
         config: &Config,
         output: &Output,
     ) -> Result<(), Failure> {
@@ -45,7 +43,7 @@ impl NamespaceArgs {
             return Ok(());
         }
 
-        match other_user(name, yaml, config) {
+        match other_user(file, config) {
             Ok(None) => Ok(()),
             Ok(Some(store)) => Err(self.refusal(&store)),
             Err(why) => {
@@ -75,12 +73,7 @@ impl NamespaceArgs {
 }
 
 /// Returns the store if settings from another file or machine use a namespace of `config` there.
-fn other_user(name: &str, yaml: &str, config: &Config) -> Result<Option<Store>, Failure> {
-    let file = File {
-        name: name.to_owned(),
-        bytes: yaml.into(),
-    };
-    let file = ConfigFile::parse(file, None)?;
+fn other_user(file: &ConfigFile, config: &Config) -> Result<Option<Store>, Failure> {
     let store = match (&file.envoy, &file.run) {
         (Some(section), _) => section.store.store(&section.folder)?,
         (None, Some(run)) => run.store()?,
@@ -93,6 +86,6 @@ fn other_user(name: &str, yaml: &str, config: &Config) -> Result<Option<Store>, 
         return Ok(None);
     };
 
-    let is_used = Note::read(&store, config)?.has_other_user(Path::new(name), config);
+    let is_used = Note::read(&store, config)?.has_other_user(Path::new(&file.file.name), config);
     Ok(is_used.then_some(store))
 }

@@ -234,6 +234,12 @@ impl Rules {
         }
     }
 
+    pub fn remove_wait_for_service(&mut self) {
+        for rule in &mut self.0 {
+            rule.0.remove("wait_for_service");
+        }
+    }
+
     pub fn render_yaml(&self, args: &RuleArgs, preamble: Preamble) -> String {
         let rules = self.0.iter().map(|rule| rule.0.to_string()).collect();
         let has_apis = !self.has_only_webhooks();

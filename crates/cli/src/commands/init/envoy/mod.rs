@@ -13,20 +13,20 @@ use idempotency_insert::Survey;
 use idempotency_manifest::File;
 
 use self::store::Demand;
+use super::draft::Draft;
 use super::recipe::Rules;
 use super::{Args, missing_scope};
 use crate::exit::Failure;
 use crate::generated::insertion;
 use crate::output::Output;
 
-/// Generates the YAML for the user's `bootstrap`, with the recipes' `rules` or else the rule for
-/// payments.
-pub fn yaml(
+/// Drafts the file for the user's `bootstrap`, and applies the options to the recipes' `rules`.
+pub fn draft(
     args: &Args,
     bootstrap: &Path,
     rules: &mut Rules,
     output: &Output,
-) -> Result<String, Failure> {
+) -> Result<Draft, Failure> {
     let survey = read(args, bootstrap)?;
     output.warn_of(section::pause_warning(&survey));
 
@@ -35,35 +35,38 @@ pub fn yaml(
         options.scope = Some(claims::caller(claim, &survey, bootstrap, output)?);
     }
 
-    if args.recipe.is_empty() {
+    let (record_ttl, span) = if args.recipe.is_empty() {
         check_timeout(args, options.inline)?;
-        let scope = options.scope.as_ref().ok_or_else(missing_scope)?;
+        options.scope.as_ref().ok_or_else(missing_scope)?;
         let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
-        let demand = Demand {
-            rate: args.rate.unwrap_or(RATE),
-            span: record_ttl,
-            record_ttl,
-        };
+        (record_ttl, record_ttl)
+    } else {
+        if let Some(record_ttl) = args.record_ttl {
+            rules.set_record_ttl(record_ttl)?;
+        }
+        rules.apply(&options, true)?;
+        check_timeout(args, !rules.has_detached())?;
 
-        let preamble = preamble(args, bootstrap, &survey, demand)?;
-        check_mode(args)?;
-        return Ok(options.render_yaml(scope, preamble, record_ttl));
-    }
-
-    if let Some(record_ttl) = args.record_ttl {
-        rules.set_record_ttl(record_ttl)?;
-    }
-    rules.apply(&options, true)?;
-    check_timeout(args, !rules.has_detached())?;
-
-    // As for the embedded store, the default has room for the records of one day.
-    let record_ttl = rules.record_ttl();
+        // As for the embedded store, the default has room for the records of one day.
+        let record_ttl = rules.record_ttl();
+        let span = args.rate.map_or(record_ttl.min(RECORD_TTL), |_| record_ttl);
+        (record_ttl, span)
+    };
     let demand = Demand {
         rate: args.rate.unwrap_or(RATE),
-        span: args.rate.map_or(record_ttl.min(RECORD_TTL), |_| record_ttl),
+        span,
         record_ttl,
     };
-    Ok(rules.render_yaml(&options, preamble(args, bootstrap, &survey, demand)?))
+
+    let preamble = preamble(args, bootstrap, &survey, demand)?;
+    if args.recipe.is_empty() {
+        check_mode(args)?;
+    }
+    Ok(Draft {
+        options,
+        preamble,
+        earlier_file: None,
+    })
 }
 
 fn read(args: &Args, bootstrap: &Path) -> Result<Survey, Failure> {
