@@ -19,7 +19,9 @@ const MIN_WAIT: Duration = Duration::from_secs(1);
 const MAX_WAIT: Duration = Duration::from_mins(5);
 /// A failure on Friday must still be there after a long weekend.
 const TIME_TO_RESOLVE: Duration = Duration::from_hours(7 * 24);
-/// This length leaves room for a number and `.put-delete` within the 64 characters of a rule's name.
+/// Turns the name of a rule for POST into that of its twin for PUT and DELETE.
+pub const TWIN_SUFFIX: &str = ".put-delete";
+/// This length leaves room for a number and [`TWIN_SUFFIX`] within the 64 characters of a rule's name.
 const MAX_NAME_BYTES: usize = 48;
 
 /// A first plugin configuration for a user. Its `Display` is the YAML.

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use envoy_config::buffer_limit;
+use envoy_config::starter::TWIN_SUFFIX;
 use idempotency::config::Config;
 use idempotency_lint::change::{self, Change, Deployment, Kind, Version};
 use idempotency_options::metadata_key;
@@ -17,6 +18,8 @@ pub struct Effect {
     pub text: String,
     /// Whether `run` starts with this change only once the user has accepted it.
     pub needs_acceptance: bool,
+    /// See [`repeats_for_twin`].
+    pub is_repetition: bool,
 }
 
 struct Replaced {
@@ -126,32 +129,40 @@ pub fn store_refusal(current: &Config) -> String {
 
 /// Says for each change from `old` to `new` what it does to retries of earlier requests.
 pub fn effects(old: &Config, new: &Config) -> Vec<Effect> {
-    let effect = |change: Change| Effect {
+    let changes = changes(old, new);
+    let effect = |change: &Change| Effect {
         needs_acceptance: change.kind == Kind::Scope && change.is_certain,
+        is_repetition: changes.iter().any(|main| repeats_for_twin(change, main)),
         text: describe(change),
     };
-    changes(old, new).into_iter().map(effect).collect()
+    changes.iter().map(effect).collect()
 }
 
-/// The same message about the rule for POST, if this one is about its generated twin for PUT and
-/// DELETE. A user who changes one setting needs only one of the two.
-pub fn for_main_rule(message: &str) -> String {
-    message.replace(".put-delete", "")
+/// Whether `change` is to the generated twin for PUT and DELETE what `main` is to the rule for POST.
+/// A user who changes one setting needs only one of the two messages.
+pub fn repeats_for_twin(change: &Change, main: &Change) -> bool {
+    let names = change.rule_names.iter();
+    let main_names = names.map(|name| name.strip_suffix(TWIN_SUFFIX).unwrap_or(name));
+
+    change.rule_names != main.rule_names
+        && main_names.eq(main.rule_names.iter().map(String::as_str))
+        && (change.kind, change.setting, change.is_certain)
+            == (main.kind, main.setting, main.is_certain)
 }
 
 /// Returns a warning for each way in which `new` treats retries of earlier requests worse.
 pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String> {
     let changes = history.changes(old, new);
-    let mut warnings: Vec<String> = changes.into_iter().map(describe).collect();
+    let mut warnings: Vec<String> = changes.iter().map(describe).collect();
     warnings.dedup();
     warnings
 }
 
-fn describe(change: Change) -> String {
+fn describe(change: &Change) -> String {
     if change.kind == Kind::Fingerprint {
         format!("{}: {}", change.message, change.advice)
     } else {
-        change.message
+        change.message.clone()
     }
 }
 
@@ -304,6 +315,22 @@ mod tests {
         for (old, new, expected) in cases {
             assert_judged(&config(old, None), &config(new, None), expected);
         }
+    }
+
+    #[test]
+    fn only_the_same_change_of_a_twin_is_a_repetition() {
+        let rule =
+            |name: &str, method: &str| json!({ "name": name, "match": { "methods": [method] } });
+        let apart = |rule: &Value| with(rule, "namespace", json!("apart"));
+        let (main, twin) = (rule("pay", "POST"), rule("pay.put-delete", "PUT"));
+        let old = config(&[&main, &twin], None);
+        let repetitions = |rules: &[&Value]| -> Vec<bool> {
+            let effects = effects(&old, &config(rules, None));
+            effects.iter().map(|effect| effect.is_repetition).collect()
+        };
+
+        assert_eq!(repetitions(&[&apart(&main), &apart(&twin)]), [false, true]);
+        assert_eq!(repetitions(&[&main, &apart(&twin)]), [false]);
     }
 
     #[test]

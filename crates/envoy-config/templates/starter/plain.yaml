@@ -81,7 +81,7 @@ rules:
   grpc: protect
   {%- endif %}
 # A PUT or DELETE is protected if it has a key, and is forwarded as it is otherwise.
-- name: "{{ name }}.put-delete"
+- name: "{{ name }}{{ crate::starter::TWIN_SUFFIX }}"
   match: { methods: [PUT, DELETE]{% if let Some(prefix) = prefix %}, path: { prefix: {{ prefix }} }{% endif %} }
   {%- if !is_key_optional %}
   missing_key: pass

@@ -44,14 +44,11 @@ impl Flags<'_> {
                 None => vec![Effect {
                     text: UNREADABLE.to_owned(),
                     needs_acceptance: false,
+                    is_repetition: false,
                 }],
             };
             for effect in effects {
-                let is_told = self
-                    .told
-                    .effects
-                    .contains(&change::for_main_rule(&effect.text));
-                if self.told.effects.insert(effect.text.clone()) && !is_told {
+                if self.told.effects.insert(effect.text.clone()) && !effect.is_repetition {
                     // A store that was away has refused nothing.
                     let is_accepted = effect.needs_acceptance && !had_failure;
                     self.warn(&self.describe_effect(earlier, &effect.text, is_accepted));

@@ -17,7 +17,7 @@ use super::configuration::comparable;
 use super::losses::{Loss, new_losses, unaccepted};
 use super::service::{key_prefix, load};
 use super::{TIMEOUT, connect, read_history};
-use crate::change::for_main_rule;
+use crate::change::repeats_for_twin;
 use crate::error::Error;
 use crate::redis::with_topology;
 
@@ -66,7 +66,7 @@ impl Note {
         let deployed = deployed.and_then(comparable);
 
         to_findings(
-            unaccepted(&self.0, &service, &new, deployed.as_ref()),
+            &unaccepted(&self.0, &service, &new, deployed.as_ref()),
             &service,
         )
     }
@@ -88,7 +88,7 @@ pub fn changed_scopes(store: &Store, service: &Service, json: &str) -> Result<Ve
         unaccepted(&Note::read(store, &new)?.0, service, &new, None)
     };
     losses.retain(|loss| loss.change.kind == Kind::Scope);
-    Ok(to_findings(losses, service))
+    Ok(to_findings(&losses, service))
 }
 
 /// One process serves a file, so whatever its last configuration has changed was accepted.
@@ -126,7 +126,7 @@ fn shares_records(old: &Config, new: &Config) -> bool {
 }
 
 /// Several entries may have the same scope, so each message is kept once.
-fn to_findings(losses: Vec<Loss>, service: &Service) -> Vec<Finding> {
+fn to_findings(losses: &[Loss], service: &Service) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     // Only a file can set a namespace.
     let separation = if service.file.is_some() {
@@ -140,8 +140,8 @@ fn to_findings(losses: Vec<Loss>, service: &Service) -> Vec<Finding> {
             "the store may have live records of earlier settings. Compared with those, {}",
             change.message
         );
-        let alike = [&message, &for_main_rule(&message)];
-        if findings.iter().any(|known| alike.contains(&&known.message)) {
+        let is_repeated = |main: &Loss| repeats_for_twin(change, &main.change);
+        if losses.iter().any(is_repeated) || findings.iter().any(|known| known.message == message) {
             continue;
         }
 

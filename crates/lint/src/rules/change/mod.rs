@@ -60,6 +60,8 @@ pub struct Change {
     pub is_certain: bool,
     /// The index of the new rule that has `setting`.
     pub rule: Option<usize>,
+    /// The names of the old rule and, if it has one, of its successor. Empty if it is about no rule.
+    pub rule_names: Vec<String>,
     pub setting: &'static str,
     pub message: String,
     /// The safe way to make the change.
@@ -79,6 +81,7 @@ impl Change {
             kind,
             is_certain: true,
             rule: None,
+            rule_names: Vec::new(),
             setting,
             message: message.into(),
             advice: advice.into(),

@@ -146,10 +146,14 @@ fn differences(
     let new = successor
         .and_then(|index| rules.get(index))
         .map(|rule| &**rule);
+    let compared = std::iter::once(old).chain(new);
+    let names: Vec<String> = compared.map(|rule| rule.name.to_string()).collect();
+
     rule::compare(old, new)
         .into_iter()
         .map(move |change| Change {
             rule: successor,
+            rule_names: names.clone(),
             ..change
         })
 }

@@ -466,6 +466,7 @@ fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
         message,
         advice,
         example,
+        ..
     } = change;
     let Filter { path, plugin, .. } = filter;
 
