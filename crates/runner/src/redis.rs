@@ -174,7 +174,7 @@ pub(crate) fn with_topology(mut store: Store) -> Result<Store, Error> {
     Ok(store)
 }
 
-fn is_in_cluster(node: &mut Node) -> bool {
+pub(crate) fn is_in_cluster(node: &mut Node) -> bool {
     Info::read(node, "cluster").get("cluster_enabled") == Some("1")
 }
 

@@ -50,9 +50,13 @@ pub(crate) fn replica_behind_service() -> Finding {
 
 /// Asks a database about its standbys.
 pub fn of_database(location: &Location, timeout: Duration) -> Result<Vec<Finding>, Error> {
+    Ok(of_standbys(location.standbys(timeout)?))
+}
+
+pub(crate) fn of_standbys(standbys: Standbys) -> Vec<Finding> {
     let code = Code::StoreReplica;
 
-    Ok(match location.standbys(timeout)? {
+    match standbys {
         Standbys::Safe => Vec::new(),
         Standbys::Asynchronous => vec![from_sentence(
             code,
@@ -65,7 +69,7 @@ pub fn of_database(location: &Location, timeout: Duration) -> Result<Vec<Finding
             HIDDEN_STANDBYS.into(),
             HIDDEN_STANDBYS_REMEDY.into(),
         )],
-    })
+    }
 }
 
 /// Splits a sentence of the logs, in which the remedy follows `separator`.

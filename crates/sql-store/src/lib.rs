@@ -40,7 +40,7 @@ pub use self::key::Key;
 pub use self::location::{Location, Opened, Purpose, URL};
 pub use self::marker::Marker;
 pub use self::postgres::{
-    ASYNCHRONOUS_STANDBYS, PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA, Standbys,
+    ASYNCHRONOUS_STANDBYS, Inspection, PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA, Standbys,
     is_refused_login,
 };
 pub use self::server::ServerKind;

@@ -131,7 +131,7 @@ impl Location {
     pub fn standbys(&self, timeout: Duration) -> Result<Standbys, Error> {
         match self {
             Self::File(_) => Ok(Standbys::Safe),
-            Self::Postgres(server) => Standbys::ask(server, timeout),
+            Self::Postgres(server) => postgres::Inspection::open(server, timeout)?.standbys(),
         }
     }
 

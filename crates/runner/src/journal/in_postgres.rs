@@ -15,11 +15,15 @@ pub struct Row {
 
 impl Row {
     pub fn open(location: &Location, key_prefix: &str) -> Result<Self, Error> {
-        Ok(Self {
-            backend: location.connect(TIMEOUT)?,
+        Ok(Self::new(location.connect(TIMEOUT)?, key_prefix))
+    }
+
+    pub fn new(backend: Box<dyn Backend>, key_prefix: &str) -> Self {
+        Self {
+            backend,
             key_prefix: key_prefix.to_owned(),
             latest: None,
-        })
+        }
     }
 }
 

@@ -38,13 +38,21 @@ impl Hash {
             ..store.clone()
         };
 
-        Ok(Self {
-            session: Session::open(store.clone())?,
+        Ok(Self::new(Session::open(store.clone())?, store, key_prefix))
+    }
+
+    pub fn new(session: Session, store: Store, key_prefix: &str) -> Self {
+        Self {
+            session,
             store,
             key: [key_prefix, KEY_SUFFIX].concat(),
             latest: Vec::new(),
             other_keys: None,
-        })
+        }
+    }
+
+    pub fn into_session(self) -> Session {
+        self.session
     }
 
     /// Unlike `Session::node_of`, this needs no permission for `CLUSTER KEYSLOT`.

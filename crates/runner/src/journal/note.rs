@@ -9,17 +9,22 @@ use idempotency_lint::change::Kind;
 use idempotency_lint::change::against::finding_code;
 use idempotency_lint::{Finding, Severity};
 use idempotency_manifest::Span;
+use idempotency_records::session::{self, Session};
 use idempotency_records::store::Store;
-use idempotency_sql_store::Location;
+use idempotency_redis_client::Role;
+use idempotency_sql_store::{Inspection, Location, Postgres};
 
 use super::config_history::{ConfigHistory, Service};
 use super::configuration::comparable;
+use super::in_postgres::Row;
+use super::in_redis::Hash;
 use super::losses::{Loss, new_losses, unaccepted};
 use super::service::{key_prefix, load};
 use super::{TIMEOUT, connect, read_history};
 use crate::change::repeats_for_twin;
 use crate::error::Error;
-use crate::redis::with_topology;
+use crate::redis::{RedisPrimaries, is_in_cluster, with_topology};
+use crate::store_findings;
 
 /// The limit for all steps together, since a name's lookup has none of its own.
 const DEADLINE: Duration = TIMEOUT.saturating_mul(2);
@@ -41,6 +46,27 @@ impl Note {
         std::thread::spawn(move || sender.send(fetch(store, &key_prefix)));
         let history = receiver.recv_timeout(DEADLINE);
         history.map_err(|_| Error::store(late))?.map(Self)
+    }
+
+    /// Like [`Self::read`], but the same connection also adds to `risks` the ways in which the store
+    /// can lose records. It does so even if the note can't be read.
+    pub fn read_with_risks(
+        store: &Store,
+        config: &Config,
+        is_behind_service: bool,
+        risks: &mut Vec<Finding>,
+    ) -> Result<Self, Error> {
+        let key_prefix = key_prefix(config).unwrap_or_default();
+
+        let history = match store {
+            Store::Redis(redis) => inspect_redis(redis, key_prefix, is_behind_service, risks)?,
+            Store::Database { location, .. } => match location {
+                Location::Postgres(server) => inspect_postgres(server, key_prefix, risks)?,
+                // A file serves one process, and has no standby.
+                Location::File(_) => ConfigHistory::default(),
+            },
+        };
+        Ok(Self(history))
     }
 
     /// Whether settings from another file than `settings`, or from another machine, use a namespace
@@ -116,6 +142,45 @@ fn fetch(store: Store, key_prefix: &str) -> Result<ConfigHistory, Error> {
             Ok(ConfigHistory::default())
         }
         (Err(error), _) => Err(error),
+    }
+}
+
+fn inspect_redis(
+    redis: &session::Store,
+    key_prefix: &str,
+    is_behind_service: bool,
+    risks: &mut Vec<Finding>,
+) -> Result<ConfigHistory, Error> {
+    let mut session = Session::open(redis.clone())?;
+    // `run` finds out by itself that a server is a node of a cluster, and warns of its risks.
+    let is_undeclared_cluster =
+        redis.access.role != Role::ClusterNodes && is_in_cluster(session.seed());
+    if is_undeclared_cluster {
+        session.find_shards()?;
+    }
+
+    let mut hash = Hash::new(session, redis.clone(), key_prefix);
+    let history = read_history(&mut hash);
+
+    if !is_undeclared_cluster && let Ok(primaries) = RedisPrimaries::inspect(hash.into_session()) {
+        risks.extend(primaries.all_findings(is_behind_service));
+    }
+    Ok(history?.0)
+}
+
+fn inspect_postgres(
+    server: &Postgres,
+    key_prefix: &str,
+    risks: &mut Vec<Finding>,
+) -> Result<ConfigHistory, Error> {
+    let inspection = Inspection::open(server, TIMEOUT)?;
+    if let Ok(standbys) = inspection.standbys() {
+        risks.extend(store_findings::of_standbys(standbys));
+    }
+
+    match inspection.into_backend()? {
+        Some(backend) => Ok(read_history(&mut Row::new(backend, key_prefix))?.0),
+        None => Ok(ConfigHistory::default()),
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod clock;
 mod connector;
+mod inspection;
 mod monitor;
 mod options;
 mod risks;
@@ -29,6 +30,7 @@ use tokio_postgres::types::{FromSql, Type};
 
 use self::clock::Reading;
 pub use self::connector::Connector;
+pub use self::inspection::Inspection;
 use self::monitor::{Findings, Monitor};
 pub use self::server::{PASSWORD, Postgres};
 pub use self::session::is_refused_login;

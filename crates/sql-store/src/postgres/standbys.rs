@@ -1,10 +1,7 @@
 //! Finds out whether a failover of the server can lose records.
 
-use std::time::Duration;
-
 use tokio_postgres::error::SqlState;
 
-use super::server::Postgres;
 use super::session::Session;
 use super::{IS_SYNCHRONOUS, column, first};
 use crate::error::Error;
@@ -26,8 +23,7 @@ pub enum Standbys {
 
 impl Standbys {
     /// Asks the server, which need not have the store's tables.
-    pub(crate) fn ask(server: &Postgres, timeout: Duration) -> Result<Self, Error> {
-        let session = Session::open(server, timeout)?;
+    pub(super) fn ask(session: &Session) -> Result<Self, Error> {
         if column(first(&session.query(IS_SYNCHRONOUS, &[])?)?, 0)? {
             return Ok(Self::Safe);
         }

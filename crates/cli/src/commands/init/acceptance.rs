@@ -7,7 +7,7 @@ use idempotency_lint::{Code, Finding, accepting_comment, run_warnings};
 use idempotency_manifest::File;
 use idempotency_options::{Client, ConfigFile, EnvoySection, Given, Settings};
 
-use crate::acceptance::{self, Acceptance, ask_store};
+use crate::acceptance::{self, Acceptance};
 use crate::exit::Failure;
 use crate::generated::protected::add_filter;
 use crate::last_output::notes::Notes;
@@ -40,11 +40,12 @@ impl AcceptanceArgs {
     }
 }
 
-/// Fails if the new `settings` have a finding that no comment accepts.
-pub fn check(settings: &ConfigFile, config: &Config) -> Result<(), Failure> {
+/// Fails if the new `settings` have a finding that no comment accepts. `risks` are the findings
+/// about their store.
+pub fn check(settings: &ConfigFile, config: &Config, risks: Vec<Finding>) -> Result<(), Failure> {
     let findings = match &settings.envoy {
-        Some(section) => for_own_envoy(settings, section)?,
-        None if settings.run.is_some() => for_run(settings, config)?,
+        Some(section) => for_own_envoy(settings, section, risks)?,
+        None if settings.run.is_some() => for_run(settings, config, risks)?,
         None => Vec::new(),
     };
     if findings.is_empty() {
@@ -63,7 +64,11 @@ pub fn check(settings: &ConfigFile, config: &Config) -> Result<(), Failure> {
 
 /// Tries what `protect` will do. Its other errors are left to `protect`, since they need no new
 /// settings.
-fn for_own_envoy(settings: &ConfigFile, section: &EnvoySection) -> Result<Vec<Finding>, Failure> {
+fn for_own_envoy(
+    settings: &ConfigFile,
+    section: &EnvoySection,
+    risks: Vec<Finding>,
+) -> Result<Vec<Finding>, Failure> {
     let bootstrap = File::read(&section.path(&section.file))?;
     let notes = Notes::new(section, settings, &bootstrap).to_yaml();
 
@@ -73,18 +78,18 @@ fn for_own_envoy(settings: &ConfigFile, section: &EnvoySection) -> Result<Vec<Fi
     {
         findings = inserted.unaccepted;
     }
-    if let Ok(store) = section.store.store(&section.folder) {
-        let is_behind_service = !section.store.is_reached_directly();
-        findings.extend(ask_store(&store, is_behind_service).unwrap_or_default());
-    }
+    findings.extend(risks);
 
     let acceptance = Acceptance::new(&[], &[&settings.file, &bootstrap]);
     Ok(acceptance.missing_for(findings))
 }
 
-fn for_run(file: &ConfigFile, config: &Config) -> Result<Vec<Finding>, Failure> {
+fn for_run(
+    file: &ConfigFile,
+    config: &Config,
+    mut findings: Vec<Finding>,
+) -> Result<Vec<Finding>, Failure> {
     let settings = Settings::resolve(&Given::default(), file.run.as_ref(), Client::Envoy)?;
-    let mut findings = ask_store(&settings.store, false).unwrap_or_default();
 
     if let Ok(proxy) = settings.proxy() {
         findings.extend(run_warnings(

@@ -9,6 +9,7 @@ mod envoy;
 mod namespace;
 mod output_file;
 mod recipe;
+mod store_report;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,6 +29,7 @@ use self::acceptance::AcceptanceArgs;
 use self::draft::Draft;
 use self::namespace::NamespaceArgs;
 use self::recipe::Rules;
+use self::store_report::StoreReport;
 use crate::config_file::NAME;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -170,8 +172,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let name = args.file.display().to_string();
     let file = parse(&name, &yaml)?;
     let config = load(&file, output)?;
-    args.namespace.check(&file, &config, output)?;
-    acceptance::check(&file, &config)?;
+    let report = StoreReport::ask(&file, &config);
+    args.namespace.check(report.shared_store, output)?;
+    acceptance::check(&file, &config, report.risks)?;
     output.warn_of(idempotency_lint::rule_warnings(&config));
 
     if ejection::is_wait_harmful(args, &config, output)? {

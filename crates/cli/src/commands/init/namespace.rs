@@ -3,12 +3,7 @@
 //! `init` never invents a namespace: a second host of the same application would get another one,
 //! and run each retry again.
 
-use std::path::Path;
-
-use idempotency::config::Config;
-use idempotency_options::ConfigFile;
-use idempotency_records::store::{Kind, Store};
-use idempotency_runner::Note;
+use idempotency_records::store::Store;
 
 use crate::exit::Failure;
 use crate::output::Output;
@@ -31,19 +26,18 @@ pub struct NamespaceArgs {
 }
 
 impl NamespaceArgs {
-    /// Fails if the store of the new `file` has a note that others use its namespace.
-    /// A store that can't be asked only causes a warning.
+    /// Fails if others use the namespace in a `shared_store`. A store that can't be asked only
+    /// causes a warning.
     pub fn check(
         &self,
-        file: &ConfigFile,
-        config: &Config,
+        shared_store: Result<Option<Store>, Failure>,
         output: &Output,
     ) -> Result<(), Failure> {
         if self.same_application {
             return Ok(());
         }
 
-        match other_user(file, config) {
+        match shared_store {
             Ok(None) => Ok(()),
             Ok(Some(store)) => Err(self.refusal(&store)),
             Err(why) => {
@@ -70,22 +64,4 @@ impl NamespaceArgs {
             store.name()
         ))
     }
-}
-
-/// Returns the store if settings from another file or machine use a namespace of `config` there.
-fn other_user(file: &ConfigFile, config: &Config) -> Result<Option<Store>, Failure> {
-    let store = match (&file.envoy, &file.run) {
-        (Some(section), _) => section.store.store(&section.folder)?,
-        (None, Some(run)) => run.store()?,
-        (None, None) => return Ok(None),
-    };
-
-    // An SQLite file serves one process.
-    let store = store.records(Note::TIMEOUT)?;
-    let Some(store) = store.filter(|store| store.kind() != Kind::Sqlite) else {
-        return Ok(None);
-    };
-
-    let is_used = Note::read(&store, config)?.has_other_user(Path::new(&file.file.name), config);
-    Ok(is_used.then_some(store))
 }

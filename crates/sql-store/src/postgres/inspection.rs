@@ -1,0 +1,34 @@
+//! One connection for the questions about a server that need not have the store's tables.
+
+use std::time::Duration;
+
+use super::session::Session;
+use super::{Connection, Postgres, Standbys, setup};
+use crate::backend::Backend;
+use crate::error::Error;
+
+pub struct Inspection<'a> {
+    server: &'a Postgres,
+    session: Session,
+}
+
+impl<'a> Inspection<'a> {
+    pub fn open(server: &'a Postgres, timeout: Duration) -> Result<Self, Error> {
+        let session = Session::open(server, timeout)?;
+        Ok(Self { server, session })
+    }
+
+    pub fn standbys(&self) -> Result<Standbys, Error> {
+        Standbys::ask(&self.session)
+    }
+
+    /// Returns `None` if no store has been created there.
+    pub fn into_backend(self) -> Result<Option<Box<dyn Backend>>, Error> {
+        if !setup::has_table(&self.session)? {
+            return Ok(None);
+        }
+
+        let connection = Connection::prepare(self.session, self.server, false)?;
+        Ok(Some(Box::new(connection)))
+    }
+}
