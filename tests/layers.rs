@@ -95,7 +95,7 @@ const ARROWS: &[(&str, &str)] = &[
 const EXCEPTIONS: &[(&str, &str)] = &[
     // `RedisUrl`: `--against` must take a URL for the same server as the client does.
     ("lint", "redis-client"),
-    // `file::decode`: passwords and configurations become text in the same way.
+    // `text::decode`: passwords and configurations become text in the same way.
     ("manifest", "transport"),
     // `File` and `limits`: all that the command reads from a user has the same bounds and errors.
     ("verify", "manifest"),

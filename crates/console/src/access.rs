@@ -42,7 +42,7 @@ impl Token {
 
     /// Takes the content of a file. An error is a message for the operator.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let token = text.trim_start_matches('\u{feff}').trim();
+        let token = text.trim();
         if token.len() < MIN_TOKEN_CHARACTERS || !token.bytes().all(|byte| byte.is_ascii_graphic())
         {
             return Err(format!(

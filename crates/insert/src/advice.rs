@@ -83,7 +83,7 @@ pub fn warn_of_listener(
 
 /// The finding that the listeners which Envoy discovers get no filter, if `bootstrap` has any.
 pub fn discovered_listeners(bootstrap: &File) -> Option<Finding> {
-    let documents = Node::parse_all(&String::from_utf8_lossy(&bootstrap.bytes)).ok()?;
+    let documents = Node::parse_all(&bootstrap.lossy_text()).ok()?;
     let source = documents
         .first()?
         .at(&["dynamic_resources", "lds_config"])?;

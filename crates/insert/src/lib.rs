@@ -113,7 +113,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     source::check_kind(&source, &manifest.kind)?;
     obsolete::check(&manifest)?;
 
-    let mut document = Document::parse(&String::from_utf8_lossy(&source.bytes))?;
+    let mut document = Document::parse(&source.text()?)?;
     let managers = listeners::choose(&manifest, insertion.listeners)?;
     source::check_route_count(&source, &managers, insertion.filter.config)?;
 

@@ -17,13 +17,13 @@ const MAX_DETACHED_ROUTES: usize = 10_000;
 /// not valid JSON.
 pub fn check_and_trim(file: &File) -> Result<File, InputError> {
     let name = file.name.clone();
-    let bytes = file.text_bytes()?;
+    let text = file.text()?;
 
-    if bytes.trim_ascii().is_empty() {
+    if text.trim_ascii().is_empty() {
         return Err(InputError(format!("{name}: the file is empty")));
     }
     if name.ends_with(".json")
-        && let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(bytes)
+        && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text)
     {
         check_no_template(file)?;
 
@@ -36,10 +36,8 @@ pub fn check_and_trim(file: &File) -> Result<File, InputError> {
         )));
     }
 
-    let bytes = match str::from_utf8(bytes).ok().and_then(without_last_marker) {
-        Some(text) => text.into_bytes(),
-        None => bytes.to_vec(),
-    };
+    let trimmed = without_last_marker(&text).unwrap_or_else(|| text.into_owned());
+    let bytes = trimmed.into_bytes();
     Ok(File { name, bytes })
 }
 
@@ -117,7 +115,7 @@ pub fn check_route_count(
 /// Fails if a placeholder is why the file is not JSON. Any other syntax error is left to the
 /// caller.
 fn check_no_template(file: &File) -> Result<(), InputError> {
-    let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(file.text_bytes()?) else {
+    let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&file.text()?) else {
         return Ok(());
     };
     file.template_error(error.line()).map_or(Ok(()), Err)

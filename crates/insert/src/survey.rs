@@ -65,7 +65,7 @@ impl Survey {
         };
 
         let mut ports = BTreeSet::new();
-        let text = String::from_utf8_lossy(&source.bytes);
+        let text = source.text()?;
         for document in Node::parse_all(&text).unwrap_or_default() {
             collect_ports(&document, &mut ports);
         }

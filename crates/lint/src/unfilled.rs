@@ -30,7 +30,7 @@ pub fn check_filled_in(file: &File, sources: &[&File]) -> Result<(), InputError>
     }
 
     // A file that can't be parsed has its own error.
-    let text = String::from_utf8_lossy(file.text_bytes().unwrap_or_default());
+    let text = file.lossy_text();
     let mut variables = Vec::new();
     for document in &Node::parse_all(&text).unwrap_or_default() {
         collect_variables(document, &mut variables);

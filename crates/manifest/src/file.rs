@@ -1,10 +1,12 @@
 //! Reads one file, and tells a bare plugin configuration from the documents of Envoy and
 //! Kubernetes.
 
+use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use idempotency::config;
+use idempotency_transport::text::{decode, decode_lossy};
 
 use crate::documents::{Documents, is_resource};
 use crate::error::InputError;
@@ -13,7 +15,7 @@ use crate::find::Manifest;
 use crate::kind::FileKind;
 use crate::node::Node;
 use crate::plugin::{PLUGIN_FIELDS, Plugin};
-use crate::syntax::{self, Error, strip_bom};
+use crate::syntax::{self, Error};
 use crate::{dump, limits, parse, template};
 
 /// An input file.
@@ -39,17 +41,14 @@ impl File {
         })
     }
 
-    /// The content of a text file, without a byte order mark. Fails on UTF-16 and UTF-32, but
-    /// doesn't check that the bytes are UTF-8.
-    pub fn text_bytes(&self) -> Result<&[u8], InputError> {
-        if syntax::is_utf16_or_utf32(&self.bytes) {
-            let message = format!(
-                "{}: line 1: the file is UTF-16 or UTF-32: save it as UTF-8",
-                self.name
-            );
-            return Err(InputError(message));
-        }
-        Ok(strip_bom(&self.bytes))
+    /// The content of a text file, without a byte order mark.
+    pub fn text(&self) -> Result<Cow<'_, str>, InputError> {
+        decode(&self.bytes).map_err(|error| InputError(format!("{}: {error}", self.name)))
+    }
+
+    /// Like [`Self::text`], for a file that has been parsed already, or is only searched.
+    pub fn lossy_text(&self) -> Cow<'_, str> {
+        decode_lossy(&self.bytes)
     }
 
     /// Parses this file, and the xDS files that it refers to, which `beside` finds on disk. One
@@ -65,8 +64,7 @@ impl File {
     /// Parses the file as a bare plugin configuration, or as documents of Envoy or Kubernetes with
     /// the xDS files that they refer to.
     pub(crate) fn parse_content(&self) -> Result<Content, InputError> {
-        let bytes = self.text_bytes()?;
-        let text = String::from_utf8_lossy(bytes);
+        let text = self.text()?;
         let is_json = self.is_meant_as_json(&text);
 
         if let Some(line) = template::ytt_line(&text) {
@@ -75,15 +73,8 @@ impl File {
         }
 
         // First the file is parsed as Envoy or kubectl would, to see which kind of file it is.
-        let as_deployed = match syntax::invalid_utf8_line(bytes) {
-            Some(line) => Err(Error::syntax(
-                line,
-                "a byte that is not UTF-8: save the file as UTF-8",
-            )),
-            None => Node::parse_all(&text),
-        };
         let is_json_object = is_json && syntax::begins_as_json(&text, true);
-        let as_written = match as_deployed {
+        let as_written = match Node::parse_all(&text) {
             Ok(documents) if !is_plugin(&documents, is_json_object) => {
                 return self.follow_references(documents).map(Content::Documents);
             }
@@ -98,7 +89,7 @@ impl File {
                     Some(document) if !is_json && !document.members().is_empty() => {
                         Plugin::from_yaml(document)
                     }
-                    tree => Plugin::from_json(bytes, tree),
+                    tree => Plugin::from_json(text.as_bytes(), tree),
                 };
                 Ok(Content::Plugin(plugin.into_bare()))
             }
@@ -106,7 +97,7 @@ impl File {
             Err(Error::Syntax(..) | Error::Unexplained { .. })
                 if syntax::begins_as_json(&text, is_json) =>
             {
-                Ok(Content::Plugin(Plugin::from_json(bytes, None)))
+                Ok(Content::Plugin(Plugin::from_json(text.as_bytes(), None)))
             }
             Err(error) => Err(self.describe_parse_error(&error)),
         }
@@ -128,13 +119,12 @@ impl File {
             line: error.line(),
             column: error.column(),
         };
-        syntax::json_cause(str::from_utf8(strip_bom(&self.bytes)).ok()?, position)
+        syntax::json_cause(&self.lossy_text(), position)
     }
 
     /// The error for a template, if a placeholder explains a syntax error at this line.
     pub fn template_error(&self, error_line: usize) -> Option<InputError> {
-        let text = String::from_utf8_lossy(strip_bom(&self.bytes));
-        let line = template::placeholder_line(&text, error_line)?;
+        let line = template::placeholder_line(&self.lossy_text(), error_line)?;
         Some(InputError(format!(
             "{}: line {line}: {}",
             self.name,

@@ -6,7 +6,7 @@ use crate::documents::is_bootstrap;
 use crate::node::Node;
 use crate::placed::NodeAtPath;
 use crate::plugin::{PLUGIN_FIELDS, Plugin};
-use crate::syntax::{Error, strip_bom};
+use crate::syntax::Error;
 use crate::{dump, template};
 
 /// The API groups of Istio, Envoy Gateway and the Gateway API.
@@ -54,7 +54,7 @@ impl FileKind {
     }
 
     pub(crate) fn from_plugin(plugin: &Plugin) -> Self {
-        match serde_json::from_slice::<serde_json::Value>(strip_bom(&plugin.json)) {
+        match serde_json::from_slice::<serde_json::Value>(&plugin.json) {
             Ok(json) if PLUGIN_FIELDS.iter().any(|name| json.get(name).is_some()) => Self::Rules,
             Ok(_) => Self::Other,
             Err(_) => Self::BrokenJson,

@@ -65,6 +65,7 @@ pub use field_types::{ENVOY_FIELDS, FieldRow, FieldType};
 pub use file::File;
 pub use filter::{Filter, Host};
 pub use find::{Chain, Manifest};
+pub use idempotency_transport::text::decode_lossy;
 pub use keys::Keys;
 pub use kind::FileKind;
 pub use load::{Loaded, load, plain_json};

@@ -7,7 +7,6 @@ use idempotency::config::{self, Config};
 use crate::error::InputError;
 use crate::file::File;
 use crate::plugin::Plugin;
-use crate::syntax::strip_bom;
 
 /// A plugin configuration that the filter accepts.
 pub struct Loaded {
@@ -36,9 +35,7 @@ impl Loaded {
     }
 }
 
-/// A plugin configuration as JSON without a byte order mark, however it is written.
+/// A plugin configuration as JSON, however it is written.
 pub fn plain_json(plugin: &Plugin) -> Vec<u8> {
-    plugin
-        .yaml_as_json()
-        .unwrap_or_else(|| strip_bom(&plugin.json).to_vec())
+    plugin.yaml_as_json().unwrap_or_else(|| plugin.json.clone())
 }

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use idempotency_transport::text::{decode, decode_lossy};
+
 use crate::error::InputError;
 use crate::limits::{self, Extent};
 use crate::node::Node;
@@ -75,7 +77,8 @@ pub fn read_referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
     if std::fs::File::open(path).is_err() {
         return Ok(None);
     }
-    let Ok(text) = String::from_utf8(limits::read(path)?) else {
+    let bytes = limits::read(path)?;
+    let Ok(text) = decode(&bytes) else {
         return Ok(None);
     };
 
@@ -86,8 +89,7 @@ pub fn read_referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
 }
 
 pub fn is_json(text: &str) -> bool {
-    serde_json::from_str::<serde::de::IgnoredAny>(text.strip_prefix('\u{feff}').unwrap_or(text))
-        .is_ok()
+    serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
 }
 
 /// Parses each document as Envoy or kubectl would, and normalizes protobuf's spellings. `depth` and
@@ -113,7 +115,8 @@ fn parse_untyped(
     depth: usize,
     used: &mut Extent,
 ) -> Result<(Vec<Written>, bool), Error> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    // An entry of a ConfigMap keeps the byte order mark of the file that it was made from.
+    let text = &*decode_lossy(text.as_bytes());
     if is_json(text) {
         return Ok((written::parse_json(text, depth, used)?, true));
     }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use idempotency::config::{ConfigError, camel_case};
+use idempotency_transport::text::decode_lossy;
 
 use crate::node::{Node, Value};
 use crate::span::Span;
@@ -179,22 +180,13 @@ impl Plugin {
             return "";
         }
 
-        let Ok(text) = str::from_utf8(&self.json) else {
-            // The loader names UTF-16 itself.
-            return if matches!(*self.json, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-                ""
-            } else {
-                "save the file as UTF-8"
-            };
-        };
-
         let Some((json, position)) = self.json_error() else {
             return "";
         };
         if template::placeholder_line(json, position.line).is_some() {
             return template::ADVICE;
         }
-        if !syntax::begins_as_json(text, true) && self.yaml_as_json().is_some() {
+        if !syntax::begins_as_json(json, true) && self.yaml_as_json().is_some() {
             return "this is YAML: write it as JSON. Only a .yaml file, a google.protobuf.Struct and the pluginConfig of a mesh may be YAML";
         }
 
@@ -212,13 +204,13 @@ impl Plugin {
     /// The text that the loader parses, and the position at which it stops being JSON.
     fn json_error(&self) -> Option<(&str, syntax::Position)> {
         let text = str::from_utf8(&self.json).ok()?;
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         Some((text, syntax::json_error(text)?))
     }
 
     /// Reads a configuration that is embedded in a string. Line numbers refer to the outer file.
     pub(super) fn from_string_node(node: &Node) -> Self {
-        let text = node.text().unwrap_or_default();
+        // The filter ignores a byte order mark too.
+        let text = &*decode_lossy(node.text().unwrap_or_default().as_bytes());
         let mut tree = Node::parse_as_written(text)
             .ok()
             .and_then(|documents| documents.into_iter().next());
@@ -290,11 +282,10 @@ impl Plugin {
     }
 
     /// The line of the setting at `path`, or of its closest ancestor. Without a tree, it is the
-    /// line of a byte that is not UTF-8, or else the configuration's first line.
+    /// configuration's first line.
     fn line_at(&self, path: &str) -> usize {
         let Some(tree) = &self.tree else {
-            return syntax::invalid_utf8_line(&self.json)
-                .unwrap_or(self.lines_before.saturating_add(1));
+            return self.lines_before.saturating_add(1);
         };
         let (Ok(node) | Err(node)) = tree.find_by(path, |map, name| self.member(map, name));
         node.line

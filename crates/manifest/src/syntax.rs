@@ -85,29 +85,6 @@ pub fn is_invisible(c: char) -> bool {
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
-/// Whether the bytes are UTF-16 or UTF-32, by their byte order mark or by a zero in their first
-/// character.
-pub fn is_utf16_or_utf32(bytes: &[u8]) -> bool {
-    matches!(
-        bytes,
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..]
-    )
-}
-
-pub fn strip_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
-}
-
-/// The line of the first byte that is not UTF-8.
-pub fn invalid_utf8_line(bytes: &[u8]) -> Option<usize> {
-    let valid = bytes
-        .utf8_chunks()
-        .next()
-        .filter(|chunk| !chunk.invalid().is_empty())?
-        .valid();
-    Some(valid.matches('\n').count() + 1)
-}
-
 /// Whether the text starts with `{`, or is empty, after whitespace and comments. Comments with `#`
 /// are skipped only if `hash_comments` is set.
 pub fn begins_as_json(text: &str, hash_comments: bool) -> bool {

@@ -7,15 +7,13 @@ use crate::file::{Content, File};
 use crate::find::Manifest;
 use crate::node::Node;
 use crate::plugin::{PLUGIN_FIELDS, Plugin, looks_like_our_config};
-use crate::syntax::strip_bom;
 
 const UNRELATED: &str = "neither a configuration of the filter or Envoy, nor a Kubernetes resource";
 
 /// Returns why a file that was found in a folder is skipped, or `None` if it is to be checked.
 /// `content` is `None` if the file can't be parsed.
 pub fn reason(file: &File, content: Option<&Content>) -> Option<&'static str> {
-    // Without its zero bytes, UTF-16 text can be searched too.
-    let text = String::from_utf8_lossy(&file.bytes).replace('\0', "");
+    let text = file.lossy_text();
     let name = Path::new(&file.name)
         .file_stem()
         .unwrap_or_default()
@@ -56,7 +54,7 @@ pub fn is_foreign(content: &Content) -> bool {
     let Content::Plugin(plugin) = content else {
         return false;
     };
-    let text = strip_bom(&plugin.json);
+    let text = &plugin.json;
     let Ok(members) = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(text)
     else {
         return false;
@@ -113,12 +111,13 @@ fn resembles_configuration(text: &str) -> bool {
     ["kind:", "_resources", "typed_config", "rules:"]
         .iter()
         .any(|word| text.contains(word))
+        || looks_like_our_config(text.as_bytes())
 }
 
 /// Guesses whether a configuration is this filter's. Other tools have settings called `rules` or
 /// `store` too, but one typo must not make a configuration unrelated.
 fn is_meant_for_filter(plugin: &Plugin) -> bool {
-    let text = strip_bom(&plugin.json);
+    let text = &plugin.json;
     let Ok(json) = serde_json::from_slice::<serde_json::Value>(text) else {
         return looks_like_our_config(text);
     };

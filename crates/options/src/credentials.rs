@@ -95,10 +95,10 @@ fn is_for_envoy(key: &PublicKey) -> bool {
 }
 
 /// The text of a JSON Web Key Set, as Envoy can read it.
-pub fn read_key_set(path: &Path) -> Result<Vec<u8>, FileError> {
+pub fn read_key_set(path: &Path) -> Result<String, FileError> {
     let text = read_text(path, MAX_KEY_SET_KIB)?;
 
-    let set = serde_json::from_slice::<Value>(&text).unwrap_or_default();
+    let set = serde_json::from_str::<Value>(&text).unwrap_or_default();
     let keys = set.get("keys").and_then(Value::as_array);
     if !keys.is_some_and(|keys| keys.iter().any(is_whole_key)) {
         let why =

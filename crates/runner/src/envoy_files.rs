@@ -85,7 +85,7 @@ impl EnvoyFiles {
     }
 
     /// Gives Envoy a copy of the JWKS file without its byte order mark, if it has one.
-    /// `read_key_set` drops the mark, so its text is then shorter than the file.
+    /// `read_key_set` drops the mark, so its text then differs from the file.
     fn strip_key_set_bom(&mut self) -> Result<(), Error> {
         let copy = self.path(KEY_SET);
         let Some(Jwt {
@@ -97,10 +97,7 @@ impl EnvoyFiles {
         };
 
         let text = read_key_set(path).map_err(Error::usage)?;
-        if path
-            .metadata()
-            .is_ok_and(|file| file.len() == text.len() as u64)
-        {
+        if std::fs::read(&path).is_ok_and(|bytes| bytes == text.as_bytes()) {
             return Ok(());
         }
 

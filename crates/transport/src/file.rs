@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+use crate::text::decode;
 
 /// Reads a file of at most `max_kib`. `-` is standard input. The limit also ends the reading of a
 /// device that has no end.
@@ -31,23 +31,15 @@ pub fn read(file: &Path, max_kib: usize) -> Result<Vec<u8>, FileError> {
             format_args!("larger than the limit of {limit}"),
         ));
     }
-    if matches!(*bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-        return Err(FileError::new(
-            file,
-            "the file is UTF-16 or UTF-32: save it as UTF-8",
-        ));
-    }
 
     Ok(bytes)
 }
 
-/// Like [`read`], without the byte order mark that editors add.
-pub fn read_text(file: &Path, max_kib: usize) -> Result<Vec<u8>, FileError> {
+/// Like [`read`], as text.
+pub fn read_text(file: &Path, max_kib: usize) -> Result<String, FileError> {
     let bytes = read(file, max_kib)?;
-    match bytes.strip_prefix(BYTE_ORDER_MARK) {
-        Some(text) => Ok(text.to_vec()),
-        None => Ok(bytes),
-    }
+    let text = decode(&bytes).map_err(|error| FileError::new(file, error))?;
+    Ok(text.into_owned())
 }
 
 /// Whether a file is itself a mount point, as when a container mounts it without its folder. Only

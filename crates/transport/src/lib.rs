@@ -5,6 +5,7 @@
 
 pub mod file;
 mod password;
+pub mod text;
 pub mod tls;
 
 use std::error::Error;

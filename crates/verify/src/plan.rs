@@ -252,8 +252,7 @@ fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
 
     let mut given = ClientRequest::default();
     for value in &options.other_caller {
-        let content = curl::literal_or_file(value)?;
-        let lines = String::from_utf8_lossy(&content);
+        let lines = curl::literal_or_text(value)?;
         for line in lines.lines().filter(|line| !line.trim().is_empty()) {
             curl::check_room_for_header(given.headers.len())?;
             given

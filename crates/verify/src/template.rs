@@ -193,8 +193,7 @@ fn replace_values(bytes: &[u8], fields: &[Field], key: &str) -> Vec<u8> {
 /// Turns a curl command line, or `@FILE`, into a request with its client. Refuses safe methods, and
 /// transfer options that the client can't follow.
 fn parse(command: &str, timeout: Duration) -> Result<(Request, Transfer), String> {
-    let line =
-        String::from_utf8(curl::literal_or_file(command)?).map_err(|_| "the file is not UTF-8")?;
+    let line = curl::literal_or_text(command)?;
     let Curl {
         request: given,
         mut transfer,

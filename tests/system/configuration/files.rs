@@ -62,6 +62,7 @@ fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
         ("flow.yaml", JSON.replace('"', "")),
         ("map.yaml", config_map("plugin.json", JSON)),
         ("map.yaml", config_map("plugin.yaml", YAML)),
+        ("map.json", json!({"kind": "ConfigMap", "data": {"plugin.json": format!("\u{feff}{JSON}")}}).to_string()),
         ("list.yaml", format!("kind: List\nitems:\n  -\n{}", indented(&config_map("plugin.yaml", YAML)))),
     ];
     for (name, text) in rows {
@@ -128,8 +129,8 @@ fn a_syntax_error_names_its_cause_and_its_line() {
         ("a.json", JSON.replace("true", "NaN").into(), 4, "finite numbers"),
         ("a.json", JSON.replace("\"no\"", r#""\\\ud83d\ude00""#).into(), 4, "rules[0].name"),
         ("a.json", latin1(JSON), 4, "as UTF-8"),
-        ("a.json", utf16(JSON), 1, "UTF-16"),
-        ("a.yaml", utf16(&format!("\u{feff}{YAML}")), 1, "UTF-16"),
+        ("a.json", utf16(JSON), 1, "as UTF-8"),
+        ("a.yaml", utf16(YAML), 1, "as UTF-8"),
         ("a.yaml", latin1(YAML), 7, "as UTF-8"),
         ("a.yaml", YAML.replace('#', "//").into(), 1, "begins with #"),
         ("a.yaml", YAML.replace("  shared", "\tshared").into(), 3, "a tab"),

@@ -19,7 +19,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Fails if Envoy's `file` hides from every stop whether a payment runs.
 pub fn check_filter_is_visible(file: &File) -> Result<(), String> {
-    let documents = Node::parse_all(&String::from_utf8_lossy(&file.bytes)).unwrap_or_default();
+    let documents = Node::parse_all(&file.lossy_text()).unwrap_or_default();
     let Some(bootstrap) = documents.first().map(Bootstrap::from) else {
         return Ok(());
     };

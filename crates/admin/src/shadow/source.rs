@@ -54,8 +54,7 @@ impl Source {
         match self {
             Self::StandardInput => {
                 let file = File::read(Path::new("-")).map_err(|error| error.0)?;
-                let bytes = file.text_bytes().map_err(|error| error.0)?;
-                Metrics::parse(&String::from_utf8_lossy(bytes))
+                Metrics::parse(&file.text().map_err(|error| error.0)?)
             }
             Self::Proxy(address) => {
                 let text = fetch(address).map_err(|cause| {

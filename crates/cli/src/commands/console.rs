@@ -9,7 +9,7 @@ use idempotency::config::Config;
 use idempotency_admin::address::Address;
 use idempotency_admin::{Admin, Stats};
 use idempotency_console::{Listener, LoadConfig, Options, ReadStats, TRACE_ID, Token};
-use idempotency_manifest::limits;
+use idempotency_manifest::File;
 use idempotency_options::{ConfigFile, Settings, parse_local};
 use idempotency_records::audit::WriteAudit;
 use idempotency_runner::Signals;
@@ -162,7 +162,7 @@ fn load(path: &Path, filter: Option<&str>, settings: &Settings) -> Result<Config
 }
 
 fn read_token(file: &Path) -> Result<Token, Failure> {
-    Token::parse(&String::from_utf8_lossy(&limits::read(file)?))
+    Token::parse(&File::read(file)?.text()?)
         .map_err(|why| Failure::usage(format!("--token-file {}: {why}", file.display())))
 }
 

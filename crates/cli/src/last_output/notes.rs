@@ -185,7 +185,7 @@ fn digest_of_settings(settings: &Plugin) -> String {
 
 /// Line ends, comments and layout don't count, because Git and formatters change them.
 fn digest_of_bootstrap(bootstrap: &File) -> String {
-    let text = String::from_utf8_lossy(bootstrap.text_bytes().unwrap_or_default());
+    let text = bootstrap.lossy_text();
     let Ok(documents) = Node::parse_all(&text) else {
         return digest(&bootstrap.bytes);
     };

@@ -23,7 +23,7 @@ pub fn last_output(settings: &File) -> Option<PathBuf> {
         has_notes_of(file, path) || has_heading()
     };
 
-    let text = String::from_utf8_lossy(&settings.bytes);
+    let text = settings.lossy_text();
     let named = output_in_text(&text).map(|name| path.with_file_name(name));
     if let Some(named) = named
         && File::read(&named).is_ok_and(|file| is_output(&file))
@@ -48,7 +48,7 @@ fn output_in_text(text: &str) -> Option<&str> {
 
 /// An output for the embedded store has no notes, but its first line names its settings too.
 pub(super) fn source_in_heading(output: &File) -> Option<String> {
-    let text = String::from_utf8_lossy(&output.bytes);
+    let text = output.lossy_text();
     let sources = text.strip_prefix(&format!("# {PROTECT_HEADING} from "))?;
     let (settings, _bootstrap) = sources.split_once(" and ")?;
 
@@ -62,7 +62,7 @@ pub fn all_outputs(settings: &Path, others: &[&Path]) -> Vec<PathBuf> {
     let heading = format!("# Generated from {source} and ");
 
     find(settings, others, |file| {
-        file.bytes.starts_with(heading.as_bytes()) || has_notes_of(file, settings)
+        file.lossy_text().starts_with(&heading) || has_notes_of(file, settings)
     })
 }
 
@@ -92,7 +92,7 @@ pub(super) fn files_for_envoy(folder: &Path) -> Vec<PathBuf> {
 }
 
 fn has_notes(file: &File) -> bool {
-    String::from_utf8_lossy(&file.bytes).contains(PROTECT_NOTES)
+    file.lossy_text().contains(PROTECT_NOTES)
 }
 
 fn has_notes_of(file: &File, settings: &Path) -> bool {

@@ -195,7 +195,7 @@ fn read_module(path: &Path, bootstrap: &File) -> Result<Option<Vec<u8>>, Failure
     let text = String::from_utf8_lossy(content.as_deref().unwrap_or_default());
 
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_named_by_user = String::from_utf8_lossy(&bootstrap.bytes).contains(&*name);
+    let is_named_by_user = bootstrap.lossy_text().contains(&*name);
     if is_named_by_user && !text.contains("idempotency") {
         return Err(Failure::usage(format!(
             "envoy.module: it would replace {}, which {} needs. Choose another file name",

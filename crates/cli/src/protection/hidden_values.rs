@@ -37,7 +37,7 @@ pub fn with_hidden_values(dump: &File, last: Option<&Last>) -> File {
 }
 
 fn restore_all(dump: &File, output: &File) -> Option<File> {
-    let text = String::from_utf8_lossy(output.text_bytes().ok()?);
+    let text = output.text().ok()?;
     let documents = Node::parse_all(&text).ok()?;
     let bootstrap = documents.iter().find(|node| node.is_map())?.to_json();
     let written_resources = field(&bootstrap, "static_resources")?;
@@ -46,7 +46,7 @@ fn restore_all(dump: &File, output: &File) -> Option<File> {
         variable: Regex::new(VARIABLE).ok()?,
         has_deployed_settings: Notes::agree(dump, output, Notes::has_settings_of),
     };
-    let mut dumped = Node::parse_for_envoy(str::from_utf8(&dump.bytes).ok()?)?;
+    let mut dumped = Node::parse_for_envoy(&dump.text().ok()?)?;
     dumped.join_split_dump();
 
     let mut dumped = dumped.to_json();

@@ -18,7 +18,7 @@ pub fn heading_line(changes: &[Diagnostic]) -> String {
 
 /// The changes that the run which wrote `last` has not reported.
 pub fn new_changes<'c>(changes: &'c [Diagnostic], last: &File) -> Vec<&'c Diagnostic> {
-    let text = String::from_utf8_lossy(&last.bytes);
+    let text = last.lossy_text();
     let line = text.lines().nth(1).unwrap_or_default();
     let digests = line
         .strip_prefix("# ")

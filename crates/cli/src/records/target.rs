@@ -133,8 +133,7 @@ impl Args {
 
         // Names are ASCII, so the encoding of a row's other columns doesn't matter.
         let input = File::read("-".as_ref())?;
-        let lines = String::from_utf8_lossy(input.text_bytes()?);
-        batch::read(&lines, source, output)
+        batch::read(&input.lossy_text(), source, output)
     }
 
     /// The record's name, if it is a number with fewer digits than a short ID.
@@ -284,14 +283,11 @@ fn rule_names(rules: &[Rc<Rule>]) -> String {
 
 /// Reads the value of `--scope-file`, without the line breaks at its end.
 fn read_scope_file(path: &str) -> Result<Vec<u8>, Failure> {
-    let mut value = File::read(path.as_ref())
-        .and_then(|file| Ok(file.text_bytes()?.to_vec()))
+    let text = File::read(path.as_ref())
+        .and_then(|file| Ok(file.text()?.into_owned()))
         .map_err(|failure| Failure::usage(format!("--scope-file: {failure}")))?;
 
-    while matches!(value.last(), Some(b'\r' | b'\n')) {
-        value.pop();
-    }
-    Ok(value)
+    Ok(text.trim_end_matches(['\r', '\n']).into())
 }
 
 /// Reads a name as a user has typed or pasted it: alone, or inside a line of a log or a table.

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use idempotency::config::{Config, ConfigWarning, Setting, settings};
-use idempotency_manifest::{File, Plugin};
+use idempotency_manifest::{File, Plugin, decode_lossy};
 
 use super::{Finding, Resource, Severity};
 use crate::codes::Code;
@@ -106,8 +106,8 @@ impl Allowance {
 
 /// The arguments of a file's `# validate --allow` comments.
 pub fn allowed_by_comments(file: &[u8]) -> Vec<String> {
-    let text = String::from_utf8_lossy(file);
-    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']);
+    let text = decode_lossy(file);
+    let lines = text.split(['\n', '\r']);
 
     lines
         .filter_map(allowed_by_line)

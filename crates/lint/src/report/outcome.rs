@@ -295,7 +295,7 @@ fn read_referred_files(group: &Group) -> Vec<u8> {
 
     for referred in &group.referred {
         if let Ok(file) = File::read(&referred.path) {
-            text.extend(file.bytes);
+            text.extend(file.lossy_text().bytes());
             text.push(b'\n');
         }
     }

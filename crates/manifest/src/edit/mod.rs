@@ -33,7 +33,7 @@ pub enum EditError {
 
 #[derive(Debug)]
 pub struct Document {
-    /// With line feeds, and without a byte order mark.
+    /// With line feeds.
     text: String,
     has_carriage_returns: bool,
     is_json: bool,
@@ -72,11 +72,7 @@ impl Document {
     /// a [`File`](crate::File) with a manifest is.
     pub fn parse(text: &str) -> Result<Self, EditError> {
         let has_carriage_returns = text.contains("\r\n");
-        let text = text
-            .strip_prefix('\u{feff}')
-            .unwrap_or(text)
-            .replace("\r\n", "\n")
-            .replace('\r', "\n");
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
         let is_json = is_json(&text);
         let text = if is_json {
@@ -96,7 +92,7 @@ impl Document {
     /// Applies the changes of the tree to the source text. Fails if the new text does not parse
     /// back to the tree.
     ///
-    /// The text has no byte order mark, and every line ends in CRLF if any line of the source did.
+    /// Every line ends in CRLF if any line of the source did.
     pub fn print(&self) -> Result<Printed, EditError> {
         let (text, written_out) = Splicer::apply(&self.text, &self.root, self.is_json);
 

@@ -6,16 +6,12 @@ fn part(yaml: &str) -> Part {
     Part::parse(yaml).unwrap()
 }
 
-/// Each case has a source, and its text after `change`. Before the change, it must print as it was,
-/// without a byte order mark.
+/// Each case has a source, and its text after `change`. Before the change, it must print as it was.
 #[track_caller]
 fn assert_edit(change: impl Fn(&mut Part), cases: &[(&str, &str)]) {
     for (source, expected) in cases {
         let mut document = Document::parse(source).unwrap();
-        assert_eq!(
-            document.print().unwrap().text,
-            source.trim_start_matches('\u{feff}')
-        );
+        assert_eq!(document.print().unwrap().text, *source);
         change(&mut document.root);
         assert_eq!(
             document.print().map(|it| it.text).as_deref().ok(),
@@ -35,7 +31,7 @@ fn an_item_goes_to_the_end_of_a_list() {
             ("a:\n    -   'it''s' # ]\n", "a:\n    -   'it''s' # ]\n    - x: 1\n      y: z\n"),
             ("a:\n- |\n  # text\n\nb: 2", "a:\n- |\n  # text\n- x: 1\n  y: z\n\nb: 2"),
             ("a:\n- b:\n\n# c\nc: 2", "a:\n- b:\n- x: 1\n  y: z\n\n# c\nc: 2"),
-            ("\u{feff}---\r\na:\r\n- {}\r\n...\r\n", "---\r\na:\r\n- {}\r\n- x: 1\r\n  y: z\r\n...\r\n"),
+            ("---\r\na:\r\n- {}\r\n...\r\n", "---\r\na:\r\n- {}\r\n- x: 1\r\n  y: z\r\n...\r\n"),
             ("a: [] # none", "a: [{ x: 1, y: z }] # none"),
             ("a: [\n  \"1\", # one\n ]", "a: [\n  \"1\",\n  { x: 1, y: z }, # one\n ]"),
             ("a: # none\nb: 2", "a: [{ x: 1, y: z }] # none\nb: 2"),

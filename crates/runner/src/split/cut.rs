@@ -46,9 +46,9 @@ struct Cutter<'a> {
 
 impl Cut {
     pub fn new(output: &[u8], folder: &Path, arguments: &[OsString]) -> Result<Self, String> {
-        let document = str::from_utf8(output)
+        let document = idempotency_transport::text::decode(output)
             .ok()
-            .and_then(Node::parse_for_envoy)
+            .and_then(|text| Node::parse_for_envoy(&text))
             .ok_or("Envoy might read the file's YAML differently than this command does")?;
         let mut fixed = document.to_json();
         obstacles::check_bootstrap(&fixed, arguments)?;

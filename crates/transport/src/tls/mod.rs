@@ -9,6 +9,7 @@ mod verifier;
 use std::path::Path;
 use std::sync::Arc;
 
+use encoding_rs::{Encoding, UTF_8};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -16,7 +17,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 pub use self::client::{Identity, SettingsError, advice, client_config};
 pub use self::fault::TlsFault;
 pub use self::verifier::{Verification, Verifier};
-use crate::file::{BYTE_ORDER_MARK, FileError, read, read_text};
+use crate::file::{FileError, read, read_text};
 
 /// Far above any bundle of certificates.
 const MAX_KIB: usize = 64 * 1024;
@@ -43,7 +44,7 @@ pub fn install_provider() {
 
 /// Fails unless the file has at least one certificate.
 pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
-    parse_certificates(&read_text(file, MAX_KIB)?)
+    parse_certificates(read_text(file, MAX_KIB)?.as_bytes())
         .ok_or_else(|| FileError::new(file, "expected certificates as PEM"))
 }
 
@@ -69,7 +70,7 @@ pub fn require_system_certificates() -> Result<Vec<CertificateDer<'static>>, NoC
 
 pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     // The parser's errors can quote the key.
-    PrivateKeyDer::from_pem_slice(&read_text(file, MAX_KIB)?)
+    PrivateKeyDer::from_pem_slice(read_text(file, MAX_KIB)?.as_bytes())
         .map_err(|_| FileError::new(file, "expected a private key as PEM, without a passphrase"))
 }
 
@@ -78,9 +79,9 @@ pub fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, FileError
 pub fn check_for_envoy(file: &Path) -> Result<(), FileError> {
     let bytes = read(file, MAX_KIB)?;
 
-    if bytes
-        .strip_prefix(BYTE_ORDER_MARK)
-        .is_some_and(|rest| rest.starts_with(b"-----"))
+    // Envoy skips whatever precedes the first block, so a mark of UTF-8 is harmless there.
+    if bytes.starts_with("\u{feff}-----".as_bytes())
+        || Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8)
     {
         return Err(FileError::new(
             file,

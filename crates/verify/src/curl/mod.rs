@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD as STANDARD, Engine as _};
-use idempotency_manifest::{File, InputError, limits};
+use idempotency_manifest::{File, InputError, decode_lossy, limits};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 pub use self::request::ClientRequest;
@@ -126,7 +126,8 @@ impl Curl {
     fn read_words(line: &str) -> Result<Self, String> {
         let is_program =
             |word: &Word| matches!(word.text.as_str(), "curl" | "curl.exe" | "/usr/bin/curl");
-        let words = shell::split(line.trim_start_matches('\u{feff}').trim())?;
+        // `"$(cat FILE)"` keeps the file's byte order mark.
+        let words = shell::split(decode_lossy(line.as_bytes()).trim())?;
         let mut words = words.into_iter().skip_while(is_program);
         let mut parser = Parser::default();
         let mut unexpanded = Vec::new();
@@ -466,12 +467,22 @@ fn basic_authorization(user: &[u8]) -> String {
 }
 
 /// The value itself, or the content of the file for `@FILE`.
-pub(crate) fn literal_or_file(value: &str) -> Result<Vec<u8>, String> {
+fn literal_or_file(value: &str) -> Result<Vec<u8>, String> {
     let Some(file) = value.strip_prefix('@') else {
         return Ok(value.as_bytes().to_vec());
     };
     File::read(Path::new(file))
         .map(|file| file.bytes)
+        .map_err(|error| error.0)
+}
+
+/// Like [`literal_or_file`], as text.
+pub(crate) fn literal_or_text(value: &str) -> Result<String, String> {
+    let Some(file) = value.strip_prefix('@') else {
+        return Ok(value.to_owned());
+    };
+    File::read(Path::new(file))
+        .and_then(|file| Ok(file.text()?.into_owned()))
         .map_err(|error| error.0)
 }
 

@@ -3,6 +3,7 @@
 
 mod applying;
 mod both_kinds;
+mod encodings;
 mod notes;
 mod reload;
 mod slow_start;

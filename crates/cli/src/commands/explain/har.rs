@@ -15,9 +15,10 @@ pub fn read(path: &Path, has_other_body: bool) -> Result<ClientRequest, Failure>
     let file = File::read(path)?;
     let invalid = |what: &str| Failure::usage(format!("{}: {what}", file.name));
 
-    let text = file.text_bytes()?;
-    limits::check_json(text).map_err(|limit| invalid(&format!("{limit}: give one entry")))?;
-    let har: Value = serde_json::from_slice(text).map_err(|error| invalid(&error.to_string()))?;
+    let text = file.text()?;
+    limits::check_json(text.as_bytes())
+        .map_err(|limit| invalid(&format!("{limit}: give one entry")))?;
+    let har: Value = serde_json::from_str(&text).map_err(|error| invalid(&error.to_string()))?;
     let request = find_request(&har).ok_or_else(|| {
         invalid("expected an entry of a HAR file, or a file with a POST or another unsafe request")
     })?;

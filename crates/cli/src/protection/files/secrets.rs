@@ -89,7 +89,7 @@ impl Finder {
     }
 
     fn secrets(&self, file: &File) -> BTreeSet<String> {
-        let text = String::from_utf8_lossy(file.text_bytes().unwrap_or_default());
+        let text = file.lossy_text();
         let mut secrets = BTreeSet::new();
 
         for document in Node::parse_all(&text).unwrap_or_default() {

@@ -55,7 +55,9 @@ fn read_bytes(file: &File, source: DataSource<'_>) -> Option<Vec<u8>> {
 
 fn find_flaw(content: &[u8]) -> Option<&'static str> {
     match content {
-        [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] => Some("begins with a byte order mark"),
+        [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+            Some("begins with a byte order mark")
+        }
         [.., b'\n' | b'\r'] => Some("ends with a newline"),
         _ => None,
     }
