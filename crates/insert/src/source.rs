@@ -26,13 +26,8 @@ pub fn check_and_trim(file: &File) -> Result<File, InputError> {
         && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text)
     {
         check_no_template(file)?;
-
-        let cause = file
-            .json_cause(&error)
-            .map(|cause| format!(": {cause}"))
-            .unwrap_or_default();
         return Err(InputError(format!(
-            "{name}: Envoy reads this file as JSON: {error}{cause}"
+            "{name}: Envoy reads this file as JSON: {error}"
         )));
     }
 

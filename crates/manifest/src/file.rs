@@ -94,7 +94,7 @@ impl File {
                 Ok(Content::Plugin(plugin.into_bare()))
             }
             // Broken JSON is passed on, so that the filter's loader reports the syntax error.
-            Err(Error::Syntax(..) | Error::Unexplained { .. })
+            Err(Error::Syntax(..) | Error::Parser { .. })
                 if syntax::begins_as_json(&text, is_json) =>
             {
                 Ok(Content::Plugin(Plugin::from_json(text.as_bytes(), None)))
@@ -104,22 +104,12 @@ impl File {
     }
 
     fn describe_parse_error(&self, error: &Error) -> InputError {
-        if let Error::Syntax(line, _) | Error::Unexplained { line, .. } = error
+        if let Error::Syntax(line, _) | Error::Parser { line, .. } = error
             && let Some(template_error) = self.template_error(*line)
         {
             return template_error;
         }
         InputError(format!("{}: {error}", self.name))
-    }
-
-    /// Says why the text is not JSON, if the cause is a common one. `error` is that of
-    /// `serde_json`.
-    pub fn json_cause(&self, error: &serde_json::Error) -> Option<&'static str> {
-        let position = syntax::Position {
-            line: error.line(),
-            column: error.column(),
-        };
-        syntax::json_cause(&self.lossy_text(), position)
     }
 
     /// The error for a template, if a placeholder explains a syntax error at this line.

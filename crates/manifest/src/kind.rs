@@ -110,7 +110,7 @@ impl FileKind {
                 Ok(documents) if documents.iter().any(is_bootstrap) => {
                     return Some(Self::ConfigMap(name.clone()));
                 }
-                Err(Error::Syntax(line, _) | Error::Unexplained { line, .. })
+                Err(Error::Syntax(line, _) | Error::Parser { line, .. })
                     if text.contains("static_resources")
                         && template::placeholder_line(text, line).is_some() =>
                 {

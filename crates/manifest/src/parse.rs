@@ -9,7 +9,7 @@ use crate::limits::{self, Extent};
 use crate::node::Node;
 use crate::proto;
 use crate::reading::{Reader, Reading};
-use crate::syntax::Error;
+use crate::syntax::{self, Error};
 use crate::written::{self, Written};
 
 impl Node {
@@ -123,16 +123,16 @@ fn parse_untyped(
 
     let before = *used;
     let documents = match written::parse_yaml(text, depth, used) {
-        Err(Error::Unexplained { is_indentation, .. })
-            if is_indentation && let Some(indented) = written::indent_brackets(text) =>
+        Err(Error::Parser { why, .. })
+            if why == "invalid indentation"
+                && let Some(indented) = written::indent_brackets(text) =>
         {
             *used = before;
             written::parse_yaml(&indented, depth, used)
         }
-        // The parser refuses some tabs that the other readers of YAML allow.
-        Err(Error::Unexplained { .. }) if text.contains('\t') => {
+        Err(Error::Parser { .. }) if text.contains('\t') => {
             *used = before;
-            written::parse_yaml(&text.replace('\t', " "), depth, used)
+            written::parse_yaml(&syntax::with_spaces_for_tabs(text), depth, used)
         }
         documents => documents,
     };
@@ -156,7 +156,7 @@ fn count_embedded(node: &Node, depth: usize, used: &mut Extent) -> Result<(), Er
             Err(Error::Refused(line_in_file, why))
         }
         // Most strings are no documents.
-        Ok(()) | Err(Error::Syntax(..) | Error::Unexplained { .. }) => Ok(()),
+        Ok(()) | Err(Error::Syntax(..) | Error::Parser { .. }) => Ok(()),
     }
 }
 

@@ -180,17 +180,17 @@ impl Plugin {
             return "";
         }
 
-        let Some((json, position)) = self.json_error() else {
+        let Some((json, line)) = self.json_error() else {
             return "";
         };
-        if template::placeholder_line(json, position.line).is_some() {
+        if template::placeholder_line(json, line).is_some() {
             return template::ADVICE;
         }
         if !syntax::begins_as_json(json, true) && self.yaml_as_json().is_some() {
             return "this is YAML: write it as JSON. Only a .yaml file, a google.protobuf.Struct and the pluginConfig of a mesh may be YAML";
         }
 
-        syntax::json_cause(json, position).unwrap_or_default()
+        ""
     }
 
     /// Whether this is a file of rules that leaves its store to the command line.
@@ -201,10 +201,11 @@ impl Plugin {
         tree.get("rules").is_some() && tree.get("store").is_none()
     }
 
-    /// The text that the loader parses, and the position at which it stops being JSON.
-    fn json_error(&self) -> Option<(&str, syntax::Position)> {
+    /// The text that the loader parses, and the line at which it stops being JSON.
+    fn json_error(&self) -> Option<(&str, usize)> {
         let text = str::from_utf8(&self.json).ok()?;
-        Some((text, syntax::json_error(text)?))
+        let error = serde_json::from_str::<serde_json::Value>(text).err()?;
+        (!text.trim_ascii().is_empty()).then(|| (text, error.line()))
     }
 
     /// Reads a configuration that is embedded in a string. Line numbers refer to the outer file.
@@ -270,11 +271,10 @@ impl Plugin {
         if error.path != ROOT_PATH {
             return self.span_at(&error.path);
         }
-        let Some((text, position)) = self.json_error() else {
+        let Some((_, line)) = self.json_error() else {
             return self.span_at(&error.path);
         };
 
-        let line = syntax::trailing_comma(text, position).unwrap_or(position.line);
         Span {
             file: self.file,
             line: self.lines_before.saturating_add(line).min(self.last_line),

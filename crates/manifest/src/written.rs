@@ -10,7 +10,7 @@ use std::rc::Rc;
 use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 
 use crate::limits::{self, Extent, Limit};
-use crate::syntax::{self, Error};
+use crate::syntax::Error;
 
 /// A value as it is written: scalars have no type yet, and maps keep repeated names and merge keys.
 /// An alias shares the content of its anchor.
@@ -83,7 +83,7 @@ pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Wri
     for event in Parser::new_from_iter(characters) {
         limits::check_separators(separators_ahead.replace(0))
             .map_err(|limit| Error::over_limit(limit, line))?;
-        let (event, span) = event.map_err(|error| syntax::explain_yaml_error(text, &error))?;
+        let (event, span) = event?;
         line = span.start.line();
         tree.on_event(event, line, span.end.line().max(line))?;
     }
@@ -99,8 +99,7 @@ pub fn indent_brackets(text: &str) -> Option<String> {
     let mut lines: Vec<String> = text.split_inclusive('\n').map(str::to_owned).collect();
     for indented in 0..MAX_BRACKETS {
         let text = lines.concat();
-        let Err(Error::Unexplained { line, .. }) = parse_yaml(&text, 0, &mut Extent::default())
-        else {
+        let Err(Error::Parser { line, .. }) = parse_yaml(&text, 0, &mut Extent::default()) else {
             return (indented > 0).then_some(text);
         };
 

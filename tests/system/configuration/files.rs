@@ -116,29 +116,31 @@ fn latin1(text: &str) -> Vec<u8> {
 
 #[test]
 fn a_syntax_error_names_its_cause_and_its_line() {
-    // The file's name and content, the line of the mistake, and a part of the message.
+    // The file's name and content, the line at which the parser stops, and a part of the message.
     #[rustfmt::skip]
     let rows = [
-        ("a.json", format!("// Payments\n{JSON}").into_bytes(), 1, "JSON has no comments"),
-        ("a.json", format!("/* Pay\nments */\n{JSON}").into(), 1, "JSON has no comments"),
-        ("a.json", JSON.replace("true", "True").into(), 4, "in lower case"),
-        ("a.json", JSON.replace("\"store\"", "“store”").into(), 2, "typographic quote"),
-        ("a.json", JSON.replace("\"store\"", "store").into(), 2, "quotes around each name"),
-        ("a.json", JSON.replace("  \"rules", "\u{a0}\"rules").into(), 3, "no-break space"),
-        ("a.json", format!("```json\n{JSON}```").into(), 1, "code fence"),
-        ("a.json", JSON.replace("true", "NaN").into(), 4, "finite numbers"),
+        ("a.json", format!("// Payments\n{JSON}").into_bytes(), 1, "expected value at line 1 column 1"),
+        ("a.json", format!("/* Pay\nments */\n{JSON}").into(), 1, "expected value at line 1 column 1"),
+        ("a.json", JSON.replace("true", "True").into(), 4, "expected value at line 4 column"),
+        ("a.json", JSON.replace("\"store\"", "“store”").into(), 2, "key must be a string at line 2 column 3"),
+        ("a.json", JSON.replace("\"store\"", "store").into(), 2, "key must be a string at line 2 column 3"),
+        ("a.json", JSON.replace("  \"rules", "\u{a0}\"rules").into(), 3, "key must be a string at line 3 column 1"),
+        ("a.json", format!("```json\n{JSON}```").into(), 1, "unexpected character"),
+        ("a.json", JSON.replace("true", "NaN").into(), 4, "expected value at line 4 column"),
         ("a.json", JSON.replace("\"no\"", r#""\\\ud83d\ude00""#).into(), 4, "rules[0].name"),
         ("a.json", latin1(JSON), 4, "as UTF-8"),
         ("a.json", utf16(JSON), 1, "as UTF-8"),
         ("a.yaml", utf16(YAML), 1, "as UTF-8"),
         ("a.yaml", latin1(YAML), 7, "as UTF-8"),
-        ("a.yaml", YAML.replace('#', "//").into(), 1, "begins with #"),
-        ("a.yaml", YAML.replace("  shared", "\tshared").into(), 3, "a tab"),
-        ("a.yaml", YAML.replace("    scope", "\tscope").into(), 6, "a tab"),
-        ("a.yaml", YAML.replace("    namespace", "  \tnamespace").into(), 8, "a tab"),
+        ("a.yaml", YAML.replace('#', "//").into(), 2, "not allowed in this context (column 6)"),
+        ("a.yaml", YAML.replace("  shared", "\tshared").into(), 3, "tabs disallowed"),
+        ("a.yaml", YAML.replace("    scope", "\tscope").into(), 5, "a tab"),
+        ("a.yaml", YAML.replace("    namespace", "  \tnamespace").into(), 7, "a tab"),
+        // The repair of the first tab must not hide the second.
+        ("a.yaml", YAML.replace("  shared", "\tshared").replace("# Payments", "role:\tfilter").into(), 3, "tabs disallowed"),
         ("a.yaml", YAML.replace("  shared", "\u{a0}\u{a0}shared").into(), 3, "no-break space"),
         ("a.yaml", YAML.replace("- header", "-\u{a0}header").into(), 7, "no-break space"),
-        ("a.yaml", YAML.replace("namespace: ", "namespace:\u{a0}").into(), 8, "no-break space"),
+        ("a.yaml", YAML.replace("namespace: ", "namespace:\u{a0}").into(), 9, "simple key expect"),
     ];
     for (name, content, line, cause) in rows {
         for command in ["validate", "envoy-snippet"] {

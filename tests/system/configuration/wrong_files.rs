@@ -130,20 +130,23 @@ fn a_placeholder_is_not_blamed_for_another_error() {
 }
 
 #[test]
-fn a_syntax_error_has_its_cause() {
+fn a_syntax_error_has_its_line_and_column() {
     with_file(
         "admin:\u{a0} a\n\n# Next.\nstatic_resources:\n  clusters: []",
         INTO,
     )
-    .expect(exit::USAGE, "line 1: a no-break space");
+    .expect(
+        exit::USAGE,
+        "line 4: did not find expected <document start> (column 1)",
+    );
 }
 
 #[test]
-fn a_json_file_with_a_common_mistake_gets_its_cause() {
+fn a_json_file_with_a_mistake_gets_its_line_and_column() {
     for (text, cause) in [
-        ("{\"static_resources\": {},}", "remove the comma"),
-        ("// Envoy\n{}", "JSON has no comments"),
-        ("```json\n{}\n```", "a code fence"),
+        ("{\"static_resources\": {},}", "at line 1 column 25"),
+        ("// Envoy\n{}", "expected value at line 1 column 1"),
+        ("```json\n{}\n```", "expected value at line 1 column 1"),
     ] {
         let scratch = Scratch::with_files(&[("rules.yaml", RULES), ("envoy.json", text)]);
         let arguments = ["envoy-snippet", "rules.yaml", "--into", "envoy.json"];

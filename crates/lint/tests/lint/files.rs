@@ -66,7 +66,7 @@ fn a_string_value_and_a_json_file_must_be_json() {
         .expect(exit::FINDINGS, "this is YAML");
     validate("plugin.json", YAML).expect(exit::FINDINGS, "this is YAML");
     validate("plugin.json", format!("# Payments\n{JSON}"))
-        .expect(exit::FINDINGS, "JSON has no comments");
+        .expect(exit::FINDINGS, "expected value at line 1 column 1");
 }
 
 #[test]

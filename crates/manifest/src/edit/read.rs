@@ -16,10 +16,9 @@ use crate::{template, yaml};
 /// Parses a text that must have exactly one document.
 pub fn parse_root(text: &str, is_json: bool) -> Result<Part, EditError> {
     let documents = match parse_documents(text, is_json) {
-        // The parser refuses some tabs that Envoy allows. A space is as long as a tab, so the
-        // offsets stay valid.
-        Err(Error::Unexplained { .. }) if text.contains('\t') => {
-            parse_documents(&text.replace('\t', " "), is_json)
+        // A space is as long as a tab, so the offsets stay valid.
+        Err(Error::Parser { .. }) if text.contains('\t') => {
+            parse_documents(&syntax::with_spaces_for_tabs(text), is_json)
         }
         documents => documents,
     };
@@ -52,7 +51,7 @@ fn parse_documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
     let offsets: Vec<usize> = text.char_indices().map(|(offset, _)| offset).collect();
     let offset = |index: usize| offsets.get(index).copied().unwrap_or(text.len());
     for event in Parser::new_from_iter(text.chars()) {
-        let (event, span) = event.map_err(|error| syntax::explain_yaml_error(text, &error))?;
+        let (event, span) = event?;
         reader.on_event(
             event,
             span.start.line(),
