@@ -52,6 +52,7 @@ mod proto;
 mod reading;
 mod set;
 mod span;
+mod spelling;
 pub mod split;
 mod syntax;
 mod template;
@@ -76,6 +77,7 @@ pub use placed::NodeAtPath;
 pub use plugin::Plugin;
 pub use set::{Group, Set};
 pub use span::Span;
+pub use spelling::nearest_name;
 pub use template::{has_variable, may_have_variable};
 pub use unreadable::{Cause, Unreadable};
 

@@ -5,12 +5,9 @@ use std::fmt::Display;
 use std::path::Path;
 
 use idempotency::config::{ConfigError, camel_case};
-use idempotency_manifest::Node;
+use idempotency_manifest::{Node, nearest_name};
 
 use crate::invalid_option::invalid;
-
-/// The least similarity at which a name is taken for a typo.
-const MIN_SIMILARITY: f64 = 0.8;
 
 /// A field of a file that is for the command, and not for the filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -201,14 +198,8 @@ impl<'a> Reader<'a> {
 
     /// Words the error for an unknown field, with the closest known name or else all of them.
     fn unknown_field_message(&self, name: &str) -> String {
-        let closest = self
-            .names()
-            .map(|known| (strsim::jaro_winkler(name, known), known))
-            .filter(|(score, _)| *score > MIN_SIMILARITY)
-            .max_by(|(left, _), (right, _)| left.total_cmp(right));
-
-        match closest {
-            Some((_, meant)) => format!("unknown field, did you mean {meant}?"),
+        match nearest_name(name, self.names()) {
+            Some(meant) => format!("unknown field, did you mean {meant}?"),
             None => format!(
                 "unknown field, expected one of: {}",
                 Vec::from_iter(self.names()).join(", ")
