@@ -79,7 +79,8 @@ const MISTAKES: &[Mistake] = &[
     // Plugin settings, reported by their line in the enclosing YAML.
     ("embedded", "\"lock_ttl\": \"60s\"", "\"lock_ttl\": \"1d\"", "error", "config"),
     ("embedded", "\"lock_ttl\": \"60s\",", "\"lock_ttl\": \"60s\", // a minute", "error", "config"),
-    ("embedded", "\"on_failure\": \"retain\"", "\"on_failure\": \"retain\",", "error", "config"),
+    // The parser reports a trailing comma at the next bracket, so this edit includes that line.
+    ("embedded", "\"on_failure\": \"retain\"\n                        }\n", "\"on_failure\": \"retain\",\n                        }", "error", "config"),
     ("embedded", "\"prefix\": \"/atomic/\" }", "\"prefix\": \"/atomic/\", }", "error", "config"),
     ("embedded", "\"record_ttl\": \"24h\"", "\"record_ttl\": \"90s\"", "error", "config"),
     ("embedded", "\"wait_timeout\": \"30s\"", "\"wait_timeout\": \"3m\"", "error", "stream-idle-timeout"),
