@@ -68,7 +68,7 @@ pub use self::{
     reader::text::in_any_case,
     reader::value::{Kind, Members, Setting, shown},
     refusals::{REFUSAL_KINDS, RefusalClass},
-    settings::{DEFAULT_KEY_PREFIX, QUOTA_BYTES, QUOTA_RECORDS, settings},
+    settings::{DEFAULT_KEY_PREFIX, QUOTA_BYTES, QUOTA_RECORDS, SQL_STORE_TIMEOUT, settings},
     warnings::buffer_warning,
 };
 #[doc(hidden)]

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF};
+use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF, WITHOUT_AOF_REMEDY};
 use idempotency_lint::{Code, Finding};
-use idempotency_sql_store::{ASYNCHRONOUS_STANDBYS, Location, Standbys};
+use idempotency_sql_store::{
+    ASYNCHRONOUS_STANDBYS, ASYNCHRONOUS_STANDBYS_REMEDY, Location, Standbys,
+};
 
 use crate::error::Error;
 
@@ -23,15 +25,21 @@ const HIDDEN_STANDBYS_REMEDY: &str =
 
 /// A Redis that doesn't tell its policy may evict.
 pub(crate) fn eviction(eviction: &Eviction) -> Option<Finding> {
-    let may_evict = *eviction != Eviction::Keeps;
+    let remedy = eviction.remedy()?;
 
-    may_evict.then(|| from_sentence(Code::StoreEviction, "Redis", &eviction.to_string(), ": "))
+    Some(Finding::needing_acceptance(
+        Code::StoreEviction,
+        format!("Redis: {}", eviction.effect()),
+        remedy.into(),
+    ))
 }
 
 pub(crate) fn without_aof() -> Finding {
-    let mut finding = from_sentence(Code::StorePersistence, "Redis", WITHOUT_AOF, ". Unless ");
-    finding.advice.insert_str(0, "unless ");
-    finding
+    Finding::needing_acceptance(
+        Code::StorePersistence,
+        format!("Redis: {WITHOUT_AOF}"),
+        WITHOUT_AOF_REMEDY.into(),
+    )
 }
 
 /// For a Redis with a replica, to which Envoy connects itself.
@@ -58,11 +66,10 @@ pub(crate) fn of_standbys(standbys: Standbys) -> Vec<Finding> {
 
     match standbys {
         Standbys::Safe => Vec::new(),
-        Standbys::Asynchronous => vec![from_sentence(
+        Standbys::Asynchronous => vec![Finding::needing_acceptance(
             code,
-            "PostgreSQL",
-            ASYNCHRONOUS_STANDBYS,
-            ": ",
+            format!("PostgreSQL: {ASYNCHRONOUS_STANDBYS}"),
+            ASYNCHRONOUS_STANDBYS_REMEDY.into(),
         )],
         Standbys::Hidden => vec![Finding::needing_acceptance(
             code,
@@ -70,11 +77,4 @@ pub(crate) fn of_standbys(standbys: Standbys) -> Vec<Finding> {
             HIDDEN_STANDBYS_REMEDY.into(),
         )],
     }
-}
-
-/// Splits a sentence of the logs, in which the remedy follows `separator`.
-fn from_sentence(code: Code, server: &str, sentence: &str, separator: &str) -> Finding {
-    let (problem, remedy) = sentence.split_once(separator).unwrap_or((sentence, ""));
-
-    Finding::needing_acceptance(code, format!("{server}: {problem}"), remedy.to_owned())
 }

@@ -40,8 +40,8 @@ pub use self::key::Key;
 pub use self::location::{Location, Opened, Purpose, URL};
 pub use self::marker::Marker;
 pub use self::postgres::{
-    ASYNCHRONOUS_STANDBYS, Inspection, PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA, Standbys,
-    is_refused_login,
+    ASYNCHRONOUS_STANDBYS, ASYNCHRONOUS_STANDBYS_REMEDY, Inspection, PASSWORD, Postgres,
+    SCHEMA as POSTGRES_SCHEMA, Standbys, is_refused_login,
 };
 pub use self::server::ServerKind;
 pub use self::sqlite::{Configurations, DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};

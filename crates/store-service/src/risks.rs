@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
-use idempotency::store::redis::eviction::{self, ServerInfo, WITHOUT_AOF};
+use idempotency::store::redis::eviction::{self, ServerInfo, WITHOUT_AOF, WITHOUT_AOF_REMEDY};
 use idempotency::store::redis::resp::{Value, decode};
 use idempotency::store::redis::version::TOO_OLD;
 use idempotency::store::redis::{Eviction, EvictionWatch};
@@ -49,7 +49,7 @@ pub async fn watch(state: &State, redis: &Redis) {
                 None => {}
             }
             if servers.is_without_aof() && !was_without_aof {
-                log::warn!("Redis: {WITHOUT_AOF}");
+                log::warn!("Redis: {WITHOUT_AOF}: {WITHOUT_AOF_REMEDY}");
             }
 
             set_gauges(&state.metrics, &servers);

@@ -38,7 +38,8 @@ const MAX_POLICY_BYTES: usize = 32;
 
 /// What to tell the operator of a server with `appendonly no`.
 pub const WITHOUT_AOF: &str = "it has appendonly off, so a crash loses the records since its last snapshot, and their keys run \
-    again. Unless the service persists each write in another way, run `CONFIG SET appendonly yes` and `CONFIG SET appendfsync \
+    again";
+pub const WITHOUT_AOF_REMEDY: &str = "unless the service persists each write in another way, run `CONFIG SET appendonly yes` and `CONFIG SET appendfsync \
     always`, and then add both settings to its file. If you only edit the file and restart Redis, it starts empty";
 
 /// The last word of a database server's reply says whether its commits wait for a standby.
@@ -88,21 +89,40 @@ impl Eviction {
             maxmemory,
         }
     }
+
+    /// What the policy means for the records.
+    #[must_use]
+    pub fn effect(&self) -> String {
+        match self {
+            Self::Drops { policy, maxmemory } => format!(
+                "it evicts records when its memory is full (maxmemory {maxmemory}, maxmemory-policy {policy}), and a key \
+                 whose record was evicted runs again"
+            ),
+            Self::Keeps => "it evicts nothing".to_owned(),
+            Self::Unknown => "whether it evicts records is unknown, because the server or its ACL refuses INFO. Managed \
+                services evict by default, and a key whose record was evicted runs again"
+                .to_owned(),
+        }
+    }
+
+    /// What the operator should do. `None` if no record can be evicted.
+    #[must_use]
+    pub const fn remedy(&self) -> Option<&'static str> {
+        match self {
+            Self::Drops { .. } => {
+                Some("set maxmemory-policy noeviction, on a Redis that holds nothing else")
+            }
+            Self::Keeps => None,
+            Self::Unknown => Some("check that maxmemory-policy is noeviction"),
+        }
+    }
 }
 
 impl fmt::Display for Eviction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Drops { policy, maxmemory } => write!(
-                f,
-                "it evicts records when its memory is full (maxmemory {maxmemory}, maxmemory-policy {policy}), and a key \
-                 whose record was evicted runs again: set maxmemory-policy noeviction, on a Redis that holds nothing else"
-            ),
-            Self::Keeps => f.write_str("it evicts nothing"),
-            Self::Unknown => f.write_str(
-                "whether it evicts records is unknown, because the server or its ACL refuses INFO. Managed services evict by \
-                 default, and a key whose record was evicted runs again: check that maxmemory-policy is noeviction",
-            ),
+        match self.remedy() {
+            Some(remedy) => write!(f, "{}: {remedy}", self.effect()),
+            None => f.write_str(&self.effect()),
         }
     }
 }

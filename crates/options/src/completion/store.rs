@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
 use idempotency::config::{
-    Config, ConfigError, ConfigWarning, QUOTA_BYTES, QUOTA_RECORDS, StoreConfig, camel_case,
-    longest_store_timeout, shown, sql_store_timeout,
+    Config, ConfigError, ConfigWarning, QUOTA_BYTES, QUOTA_RECORDS, SQL_STORE_TIMEOUT, StoreConfig,
+    camel_case, longest_store_timeout, shown, sql_store_timeout,
 };
 use idempotency_manifest::Plugin;
 use serde_json::{Value, json};
@@ -57,10 +57,13 @@ pub fn complete_store(
 
     match store {
         Store::Unnamed if settings.contains_key("service") => {
-            let why = "it is Redis: add --redis URL. For `envoy-snippet --store-service`, add `cluster: idempotency-store` \
-                       under store.redis instead, and `execute_cluster: idempotency-execute` at the top level if a rule \
-                       is detached. With PostgreSQL, add `timeout: 4s` under store.redis. Also remove the section `run`, if \
-                       the file has one";
+            let why = format!(
+                "it is Redis: add --redis URL. For `envoy-snippet --store-service`, add `cluster: idempotency-store` \
+                 under store.redis instead, and `execute_cluster: idempotency-execute` at the top level if a rule \
+                 is detached. With PostgreSQL, add `timeout: {}` under store.redis. Also remove the section `run`, if \
+                 the file has one",
+                shown(SQL_STORE_TIMEOUT)
+            );
             return Err(invalid("store", why));
         }
         Store::Unnamed if written.is_some() => {

@@ -37,7 +37,7 @@ pub use self::session::is_refused_login;
 use self::session::{Failure, Parameter, Session};
 use self::size::Files;
 use self::stalls::HIDDEN_ACTIVITY;
-pub use self::standbys::{ASYNCHRONOUS_STANDBYS, Standbys};
+pub use self::standbys::{ASYNCHRONOUS_STANDBYS, ASYNCHRONOUS_STANDBYS_REMEDY, Standbys};
 use self::sweep::{Sweeper, stored_expiry};
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};

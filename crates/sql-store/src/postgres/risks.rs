@@ -4,13 +4,13 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::session::Session;
-use super::standbys::{self, ASYNCHRONOUS_STANDBYS};
+use super::standbys::{self, ASYNCHRONOUS_STANDBYS, ASYNCHRONOUS_STANDBYS_REMEDY};
 use super::{column, first};
 use crate::backend::signed;
 use crate::error::Error;
 
 /// A condition in SQL, and what it means. `records` and `clock` are the tables' rows of `pg_class`.
-const RISKS: [(&str, &str); 9] = [
+const RISKS: [(&str, &str); 8] = [
     (
         "current_setting('fsync') = 'off'",
         "it has fsync off, so a crash of its machine can lose records, and their keys run again: set fsync = on",
@@ -23,7 +23,6 @@ const RISKS: [(&str, &str); 9] = [
         "current_setting('synchronous_commit') = 'local' AND current_setting('synchronous_standby_names') <> ''",
         "synchronous_commit is local. The store's own transactions wait for the standby all the same",
     ),
-    (standbys::ARE_ASYNCHRONOUS, ASYNCHRONOUS_STANDBYS),
     (
         "records.relpersistence <> 'p'",
         "its table is unlogged, so a crash or a failover loses all records, and their keys run again: \
@@ -55,12 +54,16 @@ const RISKS: [(&str, &str); 9] = [
 
 /// Returns the sentences of those `RISKS` that hold, and of each that the user may not check.
 pub fn find(session: &Session, size_limit: Option<u64>) -> Result<Vec<String>, Error> {
-    if let Ok(found) = evaluate(session, &RISKS, size_limit)? {
+    let asynchronous = format!("{ASYNCHRONOUS_STANDBYS}: {ASYNCHRONOUS_STANDBYS_REMEDY}");
+    let mut risks = RISKS.to_vec();
+    risks.push((standbys::ARE_ASYNCHRONOUS, asynchronous.as_str()));
+
+    if let Ok(found) = evaluate(session, &risks, size_limit)? {
         return Ok(found);
     }
 
     let mut found = Vec::new();
-    for risk @ (_, sentence) in RISKS {
+    for risk @ (_, sentence) in risks {
         match evaluate(session, &[risk], size_limit)? {
             Ok(holding) => found.extend(holding),
             Err(Denied(error)) => {

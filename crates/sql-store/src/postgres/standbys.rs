@@ -10,7 +10,9 @@ use crate::error::Error;
 pub const ARE_ASYNCHRONOUS: &str = include_str!("asynchronous_standbys.sql");
 
 pub const ASYNCHRONOUS_STANDBYS: &str = "its standbys are asynchronous, so a failover can lose records, and their keys run \
-    again: set synchronous_standby_names. Payments then get 503 while no such standby answers";
+    again";
+pub const ASYNCHRONOUS_STANDBYS_REMEDY: &str =
+    "set synchronous_standby_names. Payments then get 503 while no such standby answers";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standbys {
