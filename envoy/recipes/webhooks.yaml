@@ -536,7 +536,6 @@ static_resources:
                       local function is_claimed(handle)
                         local state = handle:streamInfo():filterState()
                         if state:get("wasm.idempotency.claimed") then return true end
-                        -- The module of 0.5.0 has only its log line.
                         local line = state:get("wasm.idempotency") or ""
                         return line:find("^executing") or line:find("^unprotected")
                       end

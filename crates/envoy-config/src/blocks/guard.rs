@@ -43,8 +43,8 @@ impl RetryGuard {
     pub const BEFORE_ROUTER: [GuardFilter; 2] = [GuardFilter::ReportScript, GuardFilter::Ending];
     pub const IN_ROUTER: [GuardFilter; 2] = [GuardFilter::BytesSent, GuardFilter::GuardScript];
 
-    /// `validate` recognises the guard in users' files by the text of these scripts, comments
-    /// included, so an edit would make it refuse those files.
+    /// `validate` recognises the guard in users' files by the code of these scripts, so an edit of
+    /// more than a comment would make it refuse those files.
     pub const GUARD_SCRIPT: &str = include_str!("../../templates/blocks/guard/guard.lua");
     pub const REPORT_SCRIPT: &str = include_str!("../../templates/blocks/guard/report.lua");
 

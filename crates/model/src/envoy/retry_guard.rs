@@ -208,7 +208,7 @@ impl<'m> HttpFilter<'m> {
             .setting(&["default_source_code", "inline_string"])
             .and_then(Node::text);
 
-        source.is_some_and(|source| source.trim() == script.trim())
+        source.is_some_and(|source| lua_code(source).eq(lua_code(script)))
     }
 
     /// Only an execution listener has such a filter. Elsewhere the idempotency filter sets the
@@ -239,4 +239,13 @@ impl<'m> HttpFilter<'m> {
         let header = append.get("header")?;
         Some((list, header.text_field("key")?, header.text_field("value")?))
     }
+}
+
+/// The lines of a Lua script, without those that are only a comment. Lua also ends a comment at a
+/// carriage return, and `--[[` begins one that hides further lines.
+fn lua_code(script: &str) -> impl Iterator<Item = &str> {
+    script
+        .trim()
+        .split(['\n', '\r'])
+        .filter(|line| !line.trim_start().starts_with("-- "))
 }

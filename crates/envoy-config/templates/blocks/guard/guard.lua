@@ -3,7 +3,6 @@ local GUARD = "idempotency_retry_guard"
 local function is_claimed(handle)
   local state = handle:streamInfo():filterState()
   if state:get("wasm.idempotency.claimed") then return true end
-  -- The module of 0.5.0 has only its log line.
   local line = state:get("wasm.idempotency") or ""
   return line:find("^executing") or line:find("^unprotected")
 end
