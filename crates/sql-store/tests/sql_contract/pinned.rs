@@ -161,7 +161,7 @@ fn assert_what_retries_get(database: &Database) {
     };
     assert_eq!(
         retry(&[1, 2, 3, 4, 5, 6]),
-        "in_flight F 0 60000, completed F kept, failed F status 502, in_flight F 0 60000 0, completed F resolved, claimed 1"
+        "in_flight F 0 60000, completed F kept, failed F status 502 r-1, in_flight F 0 60000 0, completed F resolved, claimed 1"
     );
 
     // After the lease, key 1 is taken over, and the response of key 4 is given up.
