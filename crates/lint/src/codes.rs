@@ -356,8 +356,8 @@ codes! {
         meaning: "The Wasm module has a rule with `grpc: protect`, and its [Lua filter](guides/grpc.md) is missing, \
             in front, disabled for a route, or skipped by a matcher. That is an error for a detached \
             rule, and a warning for an inline one or if the files can't show it. Another filter between \
-            the two in a chain is an error for both, because a large replay could crash Envoy with \
-            an old module. A listener that takes only gRPC-Web needs none.",
+            the two in a chain is an error for both, because replays are tested only \
+            without one. A listener that takes only gRPC-Web needs none.",
         remedy: "Put the Lua filter of `envoy/grpc.yaml` right behind the filter, for all covered calls.",
     }
     GrpcRefused = "grpc-refused" {

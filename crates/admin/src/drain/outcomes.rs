@@ -36,8 +36,8 @@ impl Outcomes {
     }
 }
 
-/// One of these counters that a `stats_matcher` may hide. Its absence doesn't tell, because an
-/// older module has fewer.
+/// One of these counters that a `stats_matcher` may hide. Its absence doesn't tell, because
+/// Envoy may run a module of another version.
 pub fn hidden_counter(dump: &Dump, stats: &Stats) -> Option<String> {
     let kept = dump.kept_stats()?;
     let prefixes = stats
