@@ -69,7 +69,7 @@ pub use find::{Chain, Manifest};
 pub use idempotency_transport::text::decode_lossy;
 pub use keys::Keys;
 pub use kind::FileKind;
-pub use load::{Loaded, load, plain_json};
+pub use load::{Loaded, load, load_deployed, plain_json};
 pub use mesh::{backend_prefix, filter_name, namespace, operations};
 pub use node::{Node, spells_field};
 pub use parse::is_json;

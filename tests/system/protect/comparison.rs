@@ -244,3 +244,29 @@ pub fn remove_notes(output: &mut serde_json::Value) {
     let last = clusters.last_mut().unwrap().as_object_mut().unwrap();
     last.remove("metadata");
 }
+
+/// 0.11.0 has accepted this setting, and copied it into its output.
+#[test]
+fn an_output_with_a_removed_setting_is_still_compared() {
+    let folder = Folder::protected(&[REDIS]);
+    folder.edit(
+        "protected.yaml",
+        r#""redis": {"#,
+        r#""redis": { "near_cache": { "ttl": "60s" },"#,
+    );
+    folder.edit(
+        "idempotency.yaml",
+        "scope: shared",
+        "scope: [{ authorization: true }]",
+    );
+
+    for line in [
+        "protect --offline",
+        "envoy-snippet idempotency.yaml --into envoy.yaml --against protected.yaml",
+    ] {
+        without_writing(&folder, || folder.run(line)).expect(exit::FINDINGS, "[changed-scope]");
+    }
+    folder
+        .run("protect --offline --allow changed-scope")
+        .expect(0, "wrote protected.yaml");
+}

@@ -163,7 +163,7 @@ impl Last {
             let why = format!("{} is not an Envoy configuration", file.name);
             return Err(unusable(InputError(why)));
         }
-        let Loaded { json, config } = Loaded::new(&file, &plugin).map_err(unusable)?;
+        let Loaded { json, config } = Loaded::deployed(&file, &plugin).map_err(unusable)?;
 
         let manifest = file.manifest()?;
         let notes = Notes::read(&file, &manifest)?;

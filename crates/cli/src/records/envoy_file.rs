@@ -35,7 +35,7 @@ enum Secret {
 /// name no store, and replace the file's login and TLS files.
 pub fn settings(file: &ConfigFile, flags: &StoreOptions) -> Result<Option<Settings>, Failure> {
     // A file of rules has no store of its own, and may not load without one.
-    let redis = match Loaded::new(&file.file, &file.plugin) {
+    let redis = match Loaded::deployed(&file.file, &file.plugin) {
         Ok(loaded) => loaded.config.redis().cloned(),
         Err(_) if file.plugin.is_bare => None,
         Err(error) => return Err(error.into()),

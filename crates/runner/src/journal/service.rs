@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use idempotency::config::{Config, REMOVED_REDIS_SETTINGS};
+use idempotency::config::Config;
 use idempotency_lint::change::Kind;
 use idempotency_records::time::millis;
 use serde_json::{Value, json};
@@ -158,12 +158,7 @@ pub fn key_prefix(config: &Config) -> Option<&str> {
 
 /// Loads settings that any release has noted in a store.
 pub fn load(settings: &Value) -> Option<Config> {
-    let mut settings = settings.clone();
-    if let Some(Value::Object(redis)) = settings.pointer_mut("/store/redis") {
-        redis.retain(|name, _| !REMOVED_REDIS_SETTINGS.contains(&name.as_str()));
-    }
-
-    idempotency::config::load(settings.to_string().as_bytes()).ok()
+    idempotency_manifest::load_deployed(settings.to_string().as_bytes())
 }
 
 pub fn digest(bytes: &[u8]) -> String {

@@ -142,7 +142,7 @@ impl<'a> PrivateCopy<'a> {
 
 pub fn load_filter(output: &File) -> Result<Loaded, String> {
     let plugin = output.plugin(None).map_err(|error| error.0)?;
-    Loaded::new(output, &plugin).map_err(|error| error.0)
+    Loaded::deployed(output, &plugin).map_err(|error| error.0)
 }
 
 /// Envoy needs an inotify instance for each file that it watches, and crashes without one. All

@@ -21,7 +21,7 @@ pub fn for_output(
     max_request_time: Duration,
     output: &Output,
 ) -> Option<OwnConfiguration> {
-    let filter = Loaded::new(&last.file.file, &last.file.plugin).ok()?;
+    let filter = Loaded::deployed(&last.file.file, &last.file.plugin).ok()?;
     let store = store(flags, last)
         .inspect_err(|why| output.warn(&describe_note_failure(why)))
         .ok()??;

@@ -61,7 +61,7 @@ impl Target {
 
     fn from_output(flags: Flags<'_>, last: &LastOutput) -> Result<Self, Failure> {
         let name = last.path.display();
-        let config = Loaded::new(&last.file.file, &last.file.plugin)?.config;
+        let config = Loaded::deployed(&last.file.file, &last.file.plugin)?.config;
 
         let Some((redis, service)) = config
             .redis()

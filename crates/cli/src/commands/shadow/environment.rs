@@ -1,7 +1,7 @@
 //! Checks that the Envoy at a folder's admin address is this folder's, and not that of another
 //! environment with the same port.
 
-use idempotency::config::{self, Config};
+use idempotency::config::Config;
 use idempotency_lint::change::{Deployment, Version, has_other_store};
 use idempotency_manifest::{Filter, Manifest};
 
@@ -58,7 +58,7 @@ struct LoadedFilter {
 
 impl LoadedFilter {
     fn new(manifest: &Manifest, filter: &Filter) -> Option<Self> {
-        let config = config::load(&filter.plugin.json).ok()?;
+        let config = idempotency_manifest::load_deployed(&filter.plugin.json)?;
         let deployment = Deployment::new(manifest, filter, &config);
 
         Some(Self { config, deployment })

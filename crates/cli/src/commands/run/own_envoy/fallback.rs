@@ -31,7 +31,7 @@ pub fn check(
     });
 
     // Another host may have served with later settings.
-    let filter = Loaded::new(&earlier.file.file, &earlier.file.plugin)?;
+    let filter = Loaded::deployed(&earlier.file.file, &earlier.file.plugin)?;
     if let Ok(Some(store)) = own_note::store(flags, earlier)
         && let Ok(note) = Note::read(&store, &filter.config)
     {

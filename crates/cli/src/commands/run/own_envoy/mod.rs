@@ -150,7 +150,7 @@ fn start(
 ) -> Result<Exit, Failure> {
     remake::check_variables(chosen, settings)?;
 
-    let config = Loaded::new(&chosen.file.file, &chosen.file.plugin)?.config;
+    let config = Loaded::deployed(&chosen.file.file, &chosen.file.plugin)?.config;
     let options = options::build(args, settings, chosen, &config, output)?;
     let printer = Printer::new(
         chosen,

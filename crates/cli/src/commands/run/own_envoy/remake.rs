@@ -178,7 +178,7 @@ fn validate_file(
     of: &LastOutput,
     envoy_arguments: &[OsString],
 ) -> Result<(), Failure> {
-    let config = Loaded::new(&of.file.file, &of.file.plugin)?.config;
+    let config = Loaded::deployed(&of.file.file, &of.file.plugin)?.config;
     let environment = Vec::from_iter(token_variable(&config).zip(of.token_from_file()?));
     let settings_folder = Path::new(".").join(&of.folder);
 

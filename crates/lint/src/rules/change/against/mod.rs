@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use idempotency::config::{self, Config};
+use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
 use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter};
 
@@ -218,7 +218,7 @@ fn instances(set: &Set) -> Vec<Instance<'_>> {
             group: found.group,
             manifest: found.manifest,
             filter: found.filter,
-            config: config::load(&found.filter.plugin.json).ok(),
+            config: idempotency_manifest::load_deployed(&found.filter.plugin.json),
             chain: ChainPlace::new(found.group, found.manifest, found.filter, &mut listeners),
         })
         .collect()
