@@ -10,6 +10,7 @@ mod grpc;
 mod inspect;
 mod lifetime;
 mod list;
+mod long_list;
 mod passwords;
 mod races;
 mod recommended;

@@ -10,6 +10,7 @@ use crate::output::Output;
 use crate::records::find::{self, Searched};
 use crate::records::name::RecordName;
 use crate::records::source;
+use crate::records::table::table;
 use crate::records::{show, target};
 
 /// Show one record in detail.
@@ -112,11 +113,13 @@ fn search(args: &Args, source: &source::Source) -> Result<(Vec<Found>, Searched)
     };
     let is_wanted = |found: &Found| args.target.rule().is_none_or(|rule| rule == found.rule);
     let mut found = Vec::new();
-    let searched = args
-        .find
-        .search(source, selection, is_wanted, |record| found.push(record))?;
+    let searched = args.find.search(source, selection, is_wanted, |record| {
+        found.push(record);
+        Ok(())
+    })?;
 
-    found.sort_by_key(|found| found.created_ms);
+    found.sort_by(|a, b| (a.created_ms, &a.name).cmp(&(b.created_ms, &b.name)));
+    found.dedup_by(|a, b| a.name == b.name);
     searched.print_blind_spots();
     Ok((found, searched))
 }
@@ -132,7 +135,7 @@ fn report_ambiguous(
         found.len()
     );
     if !output.json {
-        output.print(&show::table(found));
+        output.print(&table(found));
         return Err(Failure::usage(message));
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,8 +18,9 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
 use crate::records::find::{self, HINT, Searched};
 use crate::records::scan::{self, Scanned};
-use crate::records::show;
+use crate::records::sorted::{Order, Sorted};
 use crate::records::source::{self, Source};
+use crate::records::{list_output, show};
 
 /// List records, oldest first.
 #[derive(Debug, clap::Args)]
@@ -131,7 +133,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
 
     let label_keys = source.label_keys();
-    let mut listing = Listing::default();
+    let mut listing = Listing::new(args, output);
     let mut denied = 0_usize;
     let is_early_match = |found: &Found| !args.summary && args.wants(found);
     let scanned = scan::read_or_scan(&source, selection, is_early_match, |mut record| {
@@ -139,8 +141,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         listing.unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
         if args.wants(&record) {
             reveal_labels(&mut record, &label_keys);
-            listing.add(args, record);
+            listing.add(record)?;
         }
+        Ok(())
     })?;
 
     if denied > 0 {
@@ -148,7 +151,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             "{denied} may be compact records, which the user needs the permission +getrange to read"
         ));
     }
-    listing.print(args, &scanned, None, output);
+    listing.print(&source, &scanned, None)?;
     if args.object {
         return Ok(Exit::Ok);
     }
@@ -190,16 +193,16 @@ fn search(
     selection: Selection<'_>,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let mut listing = Listing::default();
+    let mut listing = Listing::new(args, output);
     let searched = args.find.search(
         source,
         selection,
         |found| args.wants(found),
-        |found| listing.add(args, found),
+        |found| listing.add(found),
     )?;
     listing.unreadable = searched.unreadable;
 
-    listing.print(args, &searched.scanned, Some(&searched), output);
+    listing.print(source, &searched.scanned, Some(&searched))?;
     if args.object {
         return Ok(Exit::Ok);
     }
@@ -213,9 +216,10 @@ fn search(
 }
 
 /// The wanted records, or their summary.
-#[derive(Default)]
-struct Listing {
-    found: Vec<Found>,
+struct Listing<'a> {
+    args: &'a Args,
+    output: &'a Output,
+    records: Sorted,
     groups: Groups,
     listed: usize,
     unreadable: usize,
@@ -223,11 +227,29 @@ struct Listing {
     cut_off: usize,
 }
 
-impl Listing {
+impl<'a> Listing<'a> {
+    fn new(args: &'a Args, output: &'a Output) -> Self {
+        let order = if args.newest {
+            Order::NewestFirst
+        } else {
+            Order::OldestFirst
+        };
+
+        Self {
+            args,
+            output,
+            records: Sorted::new(order, args.limit),
+            groups: Groups::new(),
+            listed: 0,
+            unreadable: 0,
+            cut_off: 0,
+        }
+    }
+
     /// Counts a record, and keeps it for the list or adds it to its group of the summary.
-    fn add(&mut self, args: &Args, record: Found) {
+    fn add(&mut self, record: Found) -> Result<(), Failure> {
         self.listed += 1;
-        if args.summary {
+        if self.args.summary {
             self.cut_off += usize::from(is_cut_off(&record.state));
             let group = self
                 .groups
@@ -235,84 +257,93 @@ impl Listing {
                 .or_default();
             group.count += 1;
             group.oldest = group.oldest.max(record.age);
-            return;
+            return Ok(());
         }
 
-        self.found.push(record);
-        // Truncating during the scan bounds memory use.
-        if let Some(limit) = args.limit
-            && self.found.len() > limit.saturating_mul(2).saturating_add(1_000)
-        {
-            args.sort_and_limit(&mut self.found);
-        }
+        let format = if self.args.object || self.output.json {
+            list_output::json_line
+        } else {
+            list_output::table_line
+        };
+        self.records.add(&record, format).map_err(|error| {
+            Failure::usage(format!(
+                "too many records to sort in memory, and a temporary file can't be written: \
+                 {error}. Set TMPDIR to a writable folder with free space, or ask for fewer \
+                 records with --limit, --state, --newer-than or --summary"
+            ))
+        })
     }
 
     /// Prints the records or their summary in the chosen format. Except with `--object`, the totals
     /// follow on standard error.
     fn print(
         &mut self,
-        args: &Args,
+        source: &Source,
         scanned: &Scanned,
         searched: Option<&Searched>,
-        output: &Output,
-    ) {
-        args.sort_and_limit(&mut self.found);
-        let Self {
-            found,
-            groups,
-            listed,
-            unreadable,
-            cut_off,
-        } = &*self;
-        let left_out = listed.saturating_sub(found.len());
-        let annotated = |json: Value| match searched {
-            Some(searched) => searched.with_blind_spots(json),
-            None => json,
+    ) -> Result<(), Failure> {
+        let printed = if self.args.summary {
+            self.print_summary(searched);
+            Ok(())
+        } else if self.args.object {
+            let object = json!({
+                "records": [],
+                "scanned": scanned.records,
+                "unreadable": self.unreadable,
+                "moved": scanned.moved,
+                "limit_reached": self.left_out() > 0,
+            });
+            list_output::print_object(&mut self.records, &annotated(object, searched))
+        } else if self.output.json {
+            list_output::print_lines(&mut self.records, searched)
+        } else {
+            list_output::print_table(&mut self.records, source.store.kind().name(), self.output)
         };
 
-        let records = found.iter().map(|found| show::to_json(found, false));
-        if args.object {
-            let object = json!({
-                "records": records.collect::<Vec<_>>(),
-                "scanned": scanned.records,
-                "unreadable": unreadable,
-                "moved": scanned.moved,
-                "limit_reached": left_out > 0,
-            });
-            return show::print_json(output, &annotated(object));
+        // A closed pipe (`| head`) is not an error.
+        if let Err(error) = printed
+            && error.kind() != io::ErrorKind::BrokenPipe
+        {
+            return Err(Failure::usage(format!("the list is incomplete: {error}")));
         }
 
-        if output.json {
-            for record in records {
-                show::print_json_line(output, &annotated(record));
-            }
-            for ((state, rule), Group { count, oldest }) in groups {
-                let oldest_ms = oldest.as_millis() as u64;
-                let line =
-                    json!({ "state": state, "rule": rule, "count": count, "oldest_ms": oldest_ms });
-                show::print_json_line(output, &annotated(line));
-            }
-        } else if args.summary {
-            output.print(&summary(groups));
-        } else if !found.is_empty() {
-            output.print(&show::table(found));
+        if !self.args.object {
+            self.print_totals(scanned);
         }
-
-        self.print_totals(args, scanned, left_out);
-        if *cut_off > 0 {
-            output.print_error(&format!(
-                "{cut_off} failed by a reset, a 502 or an intermediary, as at a restart of the \
-                 service. To prevent that, see docs/operate/restart.md"
+        if self.cut_off > 0 {
+            self.output.print_error(&format!(
+                "{} failed by a reset, a 502 or an intermediary, as at a restart of the \
+                 service. To prevent that, see docs/operate/restart.md",
+                self.cut_off
             ));
+        }
+        Ok(())
+    }
+
+    fn print_summary(&self, searched: Option<&Searched>) {
+        if !self.output.json {
+            return self.output.print(&summary(&self.groups));
+        }
+
+        for ((state, rule), Group { count, oldest }) in &self.groups {
+            let oldest_ms = oldest.as_millis() as u64;
+            let line =
+                json!({ "state": state, "rule": rule, "count": count, "oldest_ms": oldest_ms });
+            show::print_json_line(self.output, &annotated(line, searched));
         }
     }
 
+    /// How many records are beyond `--limit`.
+    fn left_out(&self) -> usize {
+        self.listed
+            .saturating_sub(self.args.limit.unwrap_or(usize::MAX))
+    }
+
     /// Prints on standard error how many records were listed, and of how many.
-    fn print_totals(&self, args: &Args, scanned: &Scanned, left_out: usize) {
-        let limited = if left_out > 0 && !args.summary {
-            format!(", {left_out} more left out by --limit")
-        } else {
-            String::new()
+    fn print_totals(&self, scanned: &Scanned) {
+        let limited = match self.left_out() {
+            0 => String::new(),
+            left_out => format!(", {left_out} more left out by --limit"),
         };
         let open = if scanned.is_only_open {
             " that are not completed"
@@ -323,6 +354,14 @@ impl Listing {
             "{} of {} records{open}{limited}",
             self.listed, scanned.records
         );
+    }
+}
+
+/// Adds to an object where `--find` could not look.
+fn annotated(json: Value, searched: Option<&Searched>) -> Value {
+    match searched {
+        Some(searched) => searched.with_blind_spots(json),
+        None => json,
     }
 }
 
@@ -414,15 +453,6 @@ impl Args {
         let is_new_enough = self.newer_than.is_none_or(|max_age| found.age <= max_age);
 
         has_state && has_reason && has_rule && is_old_enough && is_new_enough
-    }
-
-    /// Sorts the records for display and applies the limit.
-    fn sort_and_limit(&self, found: &mut Vec<Found>) {
-        found.sort_by(|a, b| (a.created_ms, &a.name).cmp(&(b.created_ms, &b.name)));
-        if self.newest {
-            found.reverse();
-        }
-        found.truncate(self.limit.unwrap_or(usize::MAX));
     }
 }
 

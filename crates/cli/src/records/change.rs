@@ -14,6 +14,7 @@ use super::batch::Batch;
 use super::name::RecordName;
 use super::show;
 use super::source::Rules;
+use super::table::table;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -150,7 +151,7 @@ fn show_for_review(wanted: &[Found], is_batch: bool, output: &Output) -> Result<
     let text = match wanted {
         [found] if !is_batch => show::to_text(found, false),
         [] => return Err(Failure::refused("none of these records can be changed")),
-        all => show::table(all),
+        all => table(all),
     };
     if output.json {
         anstream::eprint!("{text}");

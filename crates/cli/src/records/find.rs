@@ -46,14 +46,14 @@ impl Args {
     }
 
     /// Searches the store for `--find`: it reads the keys that can be computed from the values, and
-    /// then scans if needed. Calls `take` once for each wanted record that fits, with its labels
+    /// then scans if needed. Calls `take` for each wanted record that fits, with its labels
     /// revealed and without its response.
     pub fn search(
         &self,
         source: &Source,
         selection: Selection<'_>,
         is_wanted: impl Fn(&Found) -> bool,
-        mut take: impl FnMut(Found),
+        mut take: impl FnMut(Found) -> Result<(), Failure>,
     ) -> Result<Searched, Failure> {
         let rules = source
             .rules
@@ -81,8 +81,9 @@ impl Args {
             // every search.
             let fits = (is_unreadable || is_wanted(&found)) && search.take(&found);
             if fits && is_wanted(&found) {
-                take(found);
+                take(found)?;
             }
+            Ok(())
         };
 
         let mut read = 0;
@@ -92,7 +93,7 @@ impl Args {
                 take_if_fits(Found {
                     response: None,
                     ..found
-                });
+                })?;
             }
         }
 

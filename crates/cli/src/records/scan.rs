@@ -15,6 +15,11 @@ use super::source::Source;
 use crate::exit::Failure;
 use crate::progress::Progress;
 
+/// How many keys a scan remembers at least. All keys would take too much memory from a store service
+/// on the same machine. When Redis shrinks its table, SCAN repeats only the keys just before its
+/// cursor, but a key that moves to another server of a cluster can return at any time.
+const RECENT_KEYS: usize = 25_000;
+
 #[derive(Default)]
 pub struct Scanned {
     pub records: usize,
@@ -24,12 +29,23 @@ pub struct Scanned {
     pub is_only_open: bool,
 }
 
+/// The latest keys of a scan.
+#[derive(Default)]
+struct RecentKeys {
+    newer: HashSet<String>,
+    older: HashSet<String>,
+}
+
 /// Calls `take` once for each record of the selection, and may do so for others.
 pub fn scan(
     records: Box<dyn Records>,
     selection: Selection<'_>,
-    take: impl FnMut(Found),
+    mut take: impl FnMut(Found),
 ) -> Result<Scanned, Failure> {
+    let take = |found| {
+        take(found);
+        Ok(())
+    };
     scan_where(records, selection, |_| true, take)
 }
 
@@ -39,7 +55,7 @@ pub fn read_or_scan(
     source: &Source,
     selection: Selection<'_>,
     is_early_match: impl Fn(&Found) -> bool,
-    mut take: impl FnMut(Found),
+    mut take: impl FnMut(Found) -> Result<(), Failure>,
 ) -> Result<Scanned, Failure> {
     let mut records = source.open()?;
     if let [record_id] = selection.beginnings
@@ -52,7 +68,7 @@ pub fn read_or_scan(
             take(Found {
                 response: None,
                 ..found
-            });
+            })?;
         }
         return Ok(Scanned {
             records,
@@ -61,7 +77,7 @@ pub fn read_or_scan(
     }
 
     early::show(source, selection, is_early_match);
-    scan(records, selection, take)
+    scan_where(records, selection, |_| true, take)
 }
 
 /// Finds, in one pass, the keys of the records that begin with each of `beginnings`. These all
@@ -87,6 +103,7 @@ pub fn completions<'a>(
                 .or_default()
                 .push(record.name.clone());
         }
+        Ok(())
     };
 
     let record_id: Vec<&str> = beginnings
@@ -107,32 +124,31 @@ pub fn completions<'a>(
 }
 
 /// Scans the selection, and calls `take` once for each record whose key `is_wanted` accepts. Other
-/// records are not read.
+/// records are not read. Only a key that returns after more than [`RECENT_KEYS`] others is taken
+/// twice.
 pub fn scan_where(
     records: Box<dyn Records>,
     selection: Selection<'_>,
     is_wanted: impl Fn(&str) -> bool,
-    mut take: impl FnMut(Found),
+    mut take: impl FnMut(Found) -> Result<(), Failure>,
 ) -> Result<Scanned, Failure> {
     let mut scanned = Scanned::default();
-    let mut seen = HashSet::new();
+    let mut seen = RecentKeys::default();
     let mut progress = Progress::default();
     let mut pace = Pace::default();
 
     for mut scan in records.scans(selection)? {
         scanned.is_only_open |= scan.is_only_open();
         let is_database = scan.kind() != Kind::Redis;
-        // Millions of remembered keys would take memory from a store service on the same machine.
         let has_unique_keys = is_database && selection.beginnings.len() == 1;
 
         while !scan.is_done() {
-            let read = scan.step(&mut |key| {
-                is_wanted(key) && (has_unique_keys || seen.insert(key.to_owned()))
-            })?;
+            let read =
+                scan.step(&mut |key| is_wanted(key) && (has_unique_keys || seen.insert(key)))?;
             scanned.moved = scanned.moved.saturating_add(read.moved);
             scanned.records = scanned.records.saturating_add(read.found.len());
             for record in read.found {
-                take(record);
+                take(record)?;
             }
 
             let (passed, keys) = scan.progress();
@@ -152,4 +168,29 @@ pub fn scan_where(
 
     progress.end();
     Ok(scanned)
+}
+
+impl RecentKeys {
+    /// Remembers a key, and returns whether it is new.
+    fn insert(&mut self, key: &str) -> bool {
+        if self.newer.len() == RECENT_KEYS {
+            self.older = std::mem::take(&mut self.newer);
+        }
+        !self.older.contains(key) && self.newer.insert(key.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_knows_its_recent_keys_and_forgets_the_others() {
+        let mut seen = RecentKeys::default();
+        for number in 0..3 * RECENT_KEYS {
+            assert!(seen.insert(&number.to_string()));
+            assert!(!seen.insert(&number.saturating_sub(RECENT_KEYS - 1).to_string()));
+            assert!(seen.newer.len() + seen.older.len() <= 2 * RECENT_KEYS);
+        }
+    }
 }

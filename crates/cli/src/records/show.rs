@@ -70,7 +70,7 @@ pub fn to_json(found: &Found, show_body: bool) -> Value {
 }
 
 /// Maps an empty field to `null`.
-fn non_empty(text: &str) -> Option<&str> {
+pub fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
@@ -249,56 +249,8 @@ pub fn state(state: &State) -> String {
     }
 }
 
-/// Formats a table with one line per record. The key must come first: `--redis-key -` takes the
-/// first word of a line, so that must be nothing that a client can choose.
-pub fn table(records: &[Found]) -> String {
-    let widest = |width: fn(&Found) -> usize| records.iter().map(width).max().unwrap_or_default();
-    let key_width = widest(|found| found.name.len());
-    let rule_width = widest(|found| found.rule.len()).max("RULE".len());
-    let state_width = widest(visible_state_len).max("STATE".len());
-    let requests: Vec<String> = records.iter().map(request).collect();
-
-    let store = records.first().map_or("", |found| found.store.name());
-    let key_heading = format!("KEY IN {}", store.to_uppercase());
-    let last_headings = if requests.iter().any(|request| !request.is_empty()) {
-        format!("{:<state_width$}  REQUEST", "STATE")
-    } else {
-        "STATE".to_owned()
-    };
-    let mut out = format!(
-        "{STRONG}{key_heading:<key_width$}  {:>11}  {:>8}  {:>7}  {:<rule_width$}  {last_headings}{STRONG:#}\n",
-        "CLAIMED", "EXPIRES", "ATTEMPT", "RULE"
-    );
-
-    for (found, request) in records.iter().zip(requests) {
-        let ago = format!("{} ago", coarse(found.age));
-        let expires = found.expires_in.map_or_else(|| "never".to_owned(), coarse);
-        let rule = non_empty(&found.rule).unwrap_or("-");
-        let gap = if request.is_empty() {
-            0
-        } else {
-            state_width + 2 - visible_state_len(found)
-        };
-        let _ = writeln!(
-            out,
-            "{:<key_width$}  {ago:>11}  {expires:>8}  {:>7}  {rule:<rule_width$}  {}{:gap$}{request}",
-            found.name,
-            found.attempt,
-            state(&found.state),
-            ""
-        );
-    }
-    out
-}
-
-fn visible_state_len(found: &Found) -> usize {
-    anstream::adapter::strip_str(&state(&found.state))
-        .map(str::len)
-        .sum()
-}
-
 /// Formats the labels and the request id, by which people recognise the request.
-fn request(found: &Found) -> String {
+pub fn request(found: &Found) -> String {
     let mut words = labels(found);
     words.extend(non_empty(&found.request).map(|id| pair("request_id", id)));
     words.join(" ")
