@@ -226,6 +226,25 @@ async fn the_console_and_the_cli_show_what_only_the_ring_names() {
     }
 }
 
+/// The ring is intact and has lost no entry, but no proxy has noted the abandoned record.
+#[test]
+fn a_list_of_blocked_payments_says_why_it_scans_and_finds_what_the_ring_lacks() {
+    const WHY: &str = "because Redis has no complete index of blocked payments";
+    let servers = Servers(vec![RedisServer::start()]);
+    let failed = servers.fail_and_note(1);
+    let abandoned = servers.0[0].abandoned(2);
+    let blocked = || servers.run(&["list", "--state", "failed,abandoned"]);
+    assert!(!blocked().err.contains(WHY), "a small store");
+
+    servers.fill(LARGE);
+    let ended = blocked().expect(0, "2 of 2 records");
+    assert!(ended.out.contains(&failed) && ended.out.contains(&abandoned));
+    let (before_scan, _) = ended.err.split_once(WHY).unwrap();
+    assert!(before_scan.contains(&failed) && !before_scan.contains(&abandoned));
+
+    assert!(!servers.run(&["list"]).err.contains(WHY));
+}
+
 /// With scans allowed, a ring that is misleading, damaged or forbidden changes no result.
 #[tokio::test(flavor = "multi_thread")]
 async fn results_are_the_same_whatever_the_ring_is() {

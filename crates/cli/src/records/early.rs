@@ -1,6 +1,6 @@
-//! Shows the matches from the ring of open records, before the full scan begins.
+//! Shows the matches from the ring of open records, and says why a full scan follows.
 //!
-//! They go to standard error and don't affect the result. They omit labels, because standard error
+//! The matches go to standard error and don't affect the result. They omit labels, because standard error
 //! is often logged.
 
 use std::collections::BTreeSet;
@@ -23,10 +23,28 @@ pub fn show(source: &Source, selection: Selection<'_>, is_match: impl Fn(&Found)
     let Some(mut ring) = Ring::for_store(&source.store, selection.prefix) else {
         return;
     };
-    if ring.estimate_keys().unwrap_or_default() < MIN_KEYS {
+    let keys = ring.estimate_keys().unwrap_or_default();
+    if keys < MIN_KEYS {
         return;
     }
 
+    show_matches(&mut ring, source, selection, is_match);
+    // Nothing in Redis can prove that the ring is complete: a proxy that crashes notes nothing.
+    if selection.only_open {
+        eprintln!(
+            "Scanning about {keys} keys, because Redis has no complete index of blocked payments. \
+             Its list of recent failures can miss some, such as a request that was abandoned in a \
+             crash and never retried."
+        );
+    }
+}
+
+fn show_matches(
+    ring: &mut Ring,
+    source: &Source,
+    selection: Selection<'_>,
+    is_match: impl Fn(&Found) -> bool,
+) {
     let label_keys = source.label_keys();
     let mut shown = BTreeSet::new();
     for _ in 0..MAX_STEPS {
