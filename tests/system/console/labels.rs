@@ -105,6 +105,9 @@ async fn assert_each_label_finds_its_records(operator: &OnCall, keys: &[String])
         ("acme", &[1, 2]),
         ("acme A-17", &[1]),
         ("order=A-17 acme", &[1]),
+        ("acme, A-17", &[1]),
+        ("acme,A-17", &[1]),
+        ("order=A-17, acme", &[1]),
         ("acme key=a2V5Lw==", &[1]),
         ("key=12345", &[3]),
         ("bob key=12345", &[3]),
@@ -280,7 +283,12 @@ async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
             .contains("cmdstat_scan")
     };
 
-    for text in ["key=cafe caller=acme", "caller=acme key=cafe"] {
+    for text in [
+        "key=cafe caller=acme",
+        "caller=acme key=cafe",
+        "key=cafe, caller=acme",
+        "caller=acme,key=cafe",
+    ] {
         assert_eq!(operator.find(text).await, key);
     }
 

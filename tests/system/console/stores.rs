@@ -92,8 +92,8 @@ async fn a_change_in_progress_is_audited_even_if_interrupted() {
         eventually("the script waits", async || is_script_blocked()).await;
         redis.command(&["CLIENT", "KILL", "TYPE", "normal"]);
     });
-    page.expect(503, "the change may have been made")
-        .expect(503, "424 failed");
+    let text = page.expect(503, "424 failed").text();
+    assert_eq!(text.matches("the change may have been made").count(), 1);
     assert_eq!(operator.audited("confirmed"), [false]);
 
     // The console gets SIGTERM during a second release. It waits for Redis, and writes the line.

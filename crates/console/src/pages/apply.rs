@@ -77,7 +77,8 @@ pub fn change_and_audit(
                 Some(audit_failure) => format!("{error}. {audit_failure}"),
                 None => error.to_string(),
             };
-            return Outcome::Unconfirmed(Notice::from_error(Error { message, ..error }, console));
+            let error = Error::new(error.kind, message);
+            return Outcome::Unconfirmed(Notice::from_error(error, console));
         }
     };
 

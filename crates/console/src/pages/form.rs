@@ -7,11 +7,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use idempotency::config::Rule;
 use idempotency::http::grpc::Code;
+use idempotency::record::compression::inflated;
 use idempotency::store::redis::compact::MAX_NOTE_BYTES;
 use idempotency_records::answer::{Answer, Draft};
 use idempotency_records::change::Signature;
 use idempotency_records::response::Labels;
-use idempotency_records::{Error, grpc_answer};
+use idempotency_records::{Error, grpc_answer, show_response};
 use serde::Deserialize;
 
 use super::Notice;
@@ -20,6 +21,9 @@ use crate::console::Console;
 
 /// The value of `kind` for a request that was no gRPC call.
 pub const PLAIN_HTTP: &str = "http";
+
+/// What a browser sends for a ticked box.
+const TICKED: &str = "on";
 
 const LABELS: Labels = Labels {
     status: "Status",
@@ -30,7 +34,7 @@ const LABELS: Labels = Labels {
     body: "Body",
 };
 
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct Fields {
     pub csrf: String,
@@ -57,6 +61,50 @@ impl Fields {
         Self {
             by: by.to_owned(),
             ..Self::default()
+        }
+    }
+
+    /// Fills the form in with a stored response, unless that is encrypted or unreadable.
+    pub fn with_response(self, encoded: &[u8]) -> Self {
+        let inflated = inflated(encoded);
+        let response = match show_response::decode(&inflated) {
+            Ok(response) if response.seal.is_none() => response,
+            Ok(_) | Err(_) => return self,
+        };
+        let body = response.body.unwrap_or_default();
+
+        if let Some(status) = show_response::grpc_status(&response) {
+            // The form has other fields for these, or adds them itself.
+            let is_own =
+                |name: &[u8]| !matches!(name, b"content-type" | b"grpc-status" | b"grpc-message");
+            let messages = idempotency_grpc::messages(body).unwrap_or_default();
+            let message = messages.first().map(|message| message.bytes);
+            return Self {
+                kind: status.name.unwrap_or_default().to_owned(),
+                grpc_message: status.message.unwrap_or_default(),
+                headers: header_lines(&response.headers, is_own),
+                trailers: header_lines(&response.trailers, is_own),
+                body: STANDARD.encode(message.unwrap_or_default()),
+                base64: TICKED.to_owned(),
+                ..self
+            };
+        }
+
+        // A text area would change any other body.
+        let is_text = show_response::text(body).as_bytes() == body;
+        let (body, base64) = if is_text {
+            (show_response::text(body), "")
+        } else {
+            (STANDARD.encode(body), TICKED)
+        };
+        Self {
+            kind: PLAIN_HTTP.to_owned(),
+            status: response.status.to_string(),
+            headers: header_lines(&response.headers, |_| true),
+            trailers: header_lines(&response.trailers, |_| true),
+            body,
+            base64: base64.to_owned(),
+            ..self
         }
     }
 
@@ -174,6 +222,15 @@ impl Fields {
         // A browser sends each line break as CR LF.
         Ok(self.body.replace("\r\n", "\n").into_bytes())
     }
+}
+
+fn header_lines(headers: &[(&[u8], &[u8])], is_wanted: impl Fn(&[u8]) -> bool) -> String {
+    let lines: Vec<String> = headers
+        .iter()
+        .filter(|(name, _)| is_wanted(name))
+        .map(|(name, value)| show_response::text(&[*name, b": ", *value].concat()))
+        .collect();
+    lines.join("\n")
 }
 
 fn non_blank_lines(text: &str) -> Vec<String> {

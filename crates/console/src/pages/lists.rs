@@ -21,7 +21,8 @@ use crate::traffic::Chart;
 #[serde(default)]
 pub struct Params {
     pub q: String,
-    pub state: String,
+    /// The form of the filter always sends it, and the search field never does.
+    pub state: Option<String>,
     pub reason: String,
     pub rule: String,
     /// See [`crate::survey::Query::is_thorough`].

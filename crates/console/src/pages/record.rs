@@ -58,7 +58,8 @@ struct Record<'a> {
     grpc_statuses: Vec<&'static str>,
     without_config: Option<&'a str>,
     can_release: bool,
-    can_replace: bool,
+    /// The form that corrects its resolution, if it has one.
+    correction: Option<Fields>,
     can_forget: bool,
 }
 
@@ -115,7 +116,10 @@ impl<'a> Subject<'a> {
             store: &self.console.store,
             record_id: self.record_id,
             notice,
-            record: self.found.as_ref().map(|found| self.describe(found)),
+            record: self
+                .found
+                .as_ref()
+                .map(|found| self.describe(found, fields)),
             fields,
             csrf_token: &self.console.csrf_token,
         };
@@ -123,9 +127,11 @@ impl<'a> Subject<'a> {
     }
 
     /// Collects what the page shows of a record, and which changes it offers.
-    fn describe<'b>(&'b self, found: &'b Found) -> Record<'b> {
+    fn describe<'b>(&'b self, found: &'b Found, fields: &Fields) -> Record<'b> {
         let rule = self.own_rule();
-        let response = self.response(found);
+        let encoded = self.response(found);
+        let response = encoded.as_deref().map(Stored::decode);
+        let can_replace = found.state == State::Completed && found.resolved.is_some();
         let can_release = Change::Release.check(found).is_ok();
 
         let other_rules = match rule {
@@ -152,20 +158,28 @@ impl<'a> Subject<'a> {
             grpc_statuses,
             without_config: self.config.as_ref().err().map(String::as_str),
             can_release,
-            can_replace: found.state == State::Completed && found.resolved.is_some(),
+            correction: can_replace.then(|| correction(fields, encoded.as_deref())),
             can_forget: !can_release && Change::Forget { force: false }.check(found).is_ok(),
         }
     }
 
-    /// Decodes the stored response. An encrypted one is decrypted only if the console's environment
+    /// Returns the stored response. An encrypted one is decrypted only if the console's environment
     /// has its key.
-    fn response(&self, found: &Found) -> Option<Stored> {
+    fn response(&self, found: &Found) -> Option<Vec<u8>> {
         let mut opened = found.clone();
         if let Ok(keys) = seal::keys(encryption_settings(&self.config)) {
             let _ = seal::reveal(&mut opened, &keys);
         }
-        opened.response.as_deref().map(Stored::decode)
+        opened.response
     }
+}
+
+/// What the operator has typed as a correction, or else the stored response.
+fn correction(typed: &Fields, stored: Option<&[u8]>) -> Fields {
+    if typed.action == "replace" {
+        return typed.clone();
+    }
+    Fields::signed_by(&typed.by).with_response(stored.unwrap_or_default())
 }
 
 fn status(state: &State) -> Option<String> {

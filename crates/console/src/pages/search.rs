@@ -88,8 +88,10 @@ fn exists(console: &Console, record_id: &str) -> bool {
 }
 
 fn parse_query(params: &Params, key_prefix: &str) -> Result<Query, &'static str> {
-    let filter = Filter::parse(&params.state, &params.reason, &params.rule)?;
-    let is_only_filter = params.q.trim().is_empty() && !filter.is_empty();
+    let state = params.state.as_deref().unwrap_or_default();
+    let filter = Filter::parse(state, &params.reason, &params.rule)?;
+    let has_filter = params.state.is_some() || !filter.is_empty();
+    let is_only_filter = params.q.trim().is_empty() && has_filter;
     let query = if is_only_filter {
         Query::default()
     } else {
@@ -105,8 +107,8 @@ fn parse_query(params: &Params, key_prefix: &str) -> Result<Query, &'static str>
 
 fn thorough_url(params: &Params) -> String {
     let pairs = [
-        ("q", &params.q),
-        ("state", &params.state),
+        ("q", params.q.as_str()),
+        ("state", params.state.as_deref().unwrap_or_default()),
         ("reason", &params.reason),
         ("rule", &params.rule),
     ];
@@ -124,6 +126,12 @@ fn gaps(query: &Query, findings: &Findings) -> Vec<String> {
         } else {
             Vec::new()
         };
+    }
+
+    // Fewer digits, such as those of an order number, often begin an ID by chance.
+    let is_short_id = |record_id: &String| record_id.len() >= words::SHORT_ID_LEN;
+    if query.record_id.as_ref().is_some_and(is_short_id) && findings.tally.alike.count() > 0 {
+        return Vec::new();
     }
 
     let spots = findings

@@ -7,9 +7,11 @@ pub use idempotency_records::plain::text as visible;
 use idempotency_records::record::State;
 use idempotency_records::time::{moment, span};
 
+pub const SHORT_ID_LEN: usize = 8;
+
 /// The short ID by which the access log names a record.
 pub fn short(record_id: &str) -> &str {
-    record_id.get(..8).unwrap_or(record_id)
+    record_id.get(..SHORT_ID_LEN).unwrap_or(record_id)
 }
 
 pub fn state(word: &str) -> &str {

@@ -28,6 +28,8 @@ pub struct Query {
     /// The text as one or several values, each perhaps with its name. A record has to fit all of
     /// them.
     pub clues: Vec<Clue>,
+    /// The clues if every comma separates two of them. Empty if the text has no comma.
+    pub comma_clues: Vec<Clue>,
     pub filter: Filter,
     /// Whether to read all records, even if an index or a computed store key gives a quick result.
     pub is_thorough: bool,
@@ -69,6 +71,11 @@ impl Query {
             id: Some(id.to_owned()),
             value: Some(text.trim().to_owned()),
             clues: clues(id),
+            comma_clues: if id.contains(',') {
+                clues(&id.replace(',', " "))
+            } else {
+                Vec::new()
+            },
             ..Self::default()
         })
     }
@@ -103,13 +110,14 @@ impl Query {
             .is_some_and(|beginning| record_id.starts_with(beginning))
     }
 
-    /// Whether the whole search text is the record's request id, its trace id or one of its labels.
-    /// An empty text matches every record.
+    /// Whether the whole search text is the record's request id, its trace id or one of its labels,
+    /// or a list of such values with commas. An empty text matches every record.
     pub fn matches_whole_text(&self, found: &Found) -> bool {
         let is_label = |value: &String| fit(found, &[Clue::Any(value.clone())]) == Fit::Yes;
         self.text().is_empty()
             || self.is_id([&found.request, &found.trace])
             || self.value.as_ref().is_some_and(is_label)
+            || (!self.comma_clues.is_empty() && fit(found, &self.comma_clues) == Fit::Yes)
     }
 
     /// Whether a row's record is worth reading first.
@@ -196,13 +204,23 @@ fn request_id_in(problem: &str) -> Option<String> {
 }
 
 /// Splits the text into one clue for each word, but the value of a named label goes on until the
-/// next name.
+/// next name. A comma between two clues belongs to neither.
 fn clues(text: &str) -> Vec<Clue> {
+    let text = text
+        .replace(",key=", " key=")
+        .replace(",caller=", " caller=");
+
+    let words = text.split_whitespace().filter(|word| *word != ",");
+
     let mut clues = Vec::new();
-    for clue in text.split_whitespace().filter_map(Clue::parse) {
+    for clue in words.filter_map(Clue::parse) {
         match (clue, clues.last_mut()) {
             (Clue::Any(word), Some(Clue::Label { value, .. })) => value.extend([" ", &word]),
-            (clue, _) => clues.push(clue),
+            (clue, Some(Clue::Any(value) | Clue::Label { value, .. } | Clue::RequestId(value))) => {
+                value.truncate(value.trim_end_matches(',').len());
+                clues.push(clue);
+            }
+            (clue, None) => clues.push(clue),
         }
     }
     clues
