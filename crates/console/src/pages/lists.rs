@@ -25,6 +25,9 @@ pub struct Params {
     pub state: Option<String>,
     pub reason: String,
     pub rule: String,
+    /// These two are for [`crate::survey::Paging`].
+    pub order: String,
+    pub after: String,
     /// See [`crate::survey::Query::is_thorough`].
     pub all: Option<String>,
     poll: Option<String>,
@@ -56,6 +59,7 @@ pub struct Choices<'a> {
     /// The text of the search that it narrows.
     pub text: &'a str,
     pub filter: Filter,
+    pub is_oldest_first: bool,
     /// The rules to suggest.
     pub rules: BTreeSet<String>,
 }
@@ -167,6 +171,7 @@ pub fn overview(console: &Console, params: &Params) -> Page {
             state: UNKNOWN,
             ..Filter::default()
         },
+        is_oldest_first: false,
         rules,
     };
 

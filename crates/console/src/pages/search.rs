@@ -12,7 +12,7 @@ use super::lists::{Choices, Params, Status};
 use super::{Notice, Page, render, words};
 use crate::console::Console;
 use crate::survey::filter::Filter;
-use crate::survey::{Findings, Query, SearchArea, Visit};
+use crate::survey::{Findings, Paging, Query, SearchArea, Shortlist, Visit};
 
 #[derive(Template)]
 #[template(path = "search.html")]
@@ -25,6 +25,10 @@ struct Search<'a> {
     gaps: Vec<String>,
     /// The address of the same search in all records, if it has left some out.
     thorough: Option<String>,
+    range: String,
+    /// The addresses of other pages of the list.
+    first_page: Option<String>,
+    next_page: Option<String>,
     is_only_record_id: bool,
     choices: Choices<'a>,
     csrf_token: &'a str,
@@ -58,15 +62,26 @@ pub fn show(console: &Console, params: &Params) -> Page {
         .start_or_poll(Some(query.clone()), params.visit(), || config);
 
     let survey = Status::from_findings(&findings, console);
+    let is_thorough = query.is_thorough;
+    let listed = &findings.tally.listed;
+    // Until the search ends, this page may get other rows.
+    let has_next_page = listed.left_out > 0 && survey.is_complete();
+    let last_row = listed.rows().last().filter(|_| has_next_page);
+    let next_page = last_row.map(|row| address(params, &Paging::cursor(row), is_thorough));
+
     let page = Search {
         text: query.text(),
         kind: console.store.kind(),
         gaps: gaps(&query, &findings),
-        thorough: (findings.search_area != SearchArea::All).then(|| thorough_url(params)),
+        thorough: (findings.search_area != SearchArea::All).then(|| address(params, "", true)),
+        first_page: (!query.paging.is_first_page()).then(|| address(params, "", is_thorough)),
+        next_page,
+        range: range(listed),
         is_only_record_id: query.is_only_record_id(),
         choices: Choices {
             text: &params.q,
             filter: query.filter.clone(),
+            is_oldest_first: query.paging.is_oldest_first,
             rules,
         },
         csrf_token: &console.csrf_token,
@@ -74,6 +89,21 @@ pub fn show(console: &Console, params: &Params) -> Page {
         findings,
     };
     Ok(render(page.survey.code(), &page))
+}
+
+/// Says which rows the page has, unless it has all.
+fn range(list: &Shortlist) -> String {
+    let shown = list.rows().count() as u64;
+    if shown == list.count() {
+        return String::new();
+    }
+    if shown == 0 {
+        return "None is on this page.".to_owned();
+    }
+
+    let first = words::number(&(list.on_earlier_pages + 1));
+    let last = words::number(&(list.on_earlier_pages + shown));
+    format!("This page has {first} to {last}.")
 }
 
 /// Whether a record has this ID. If none has, the text may be the value of a label, and the search
@@ -100,21 +130,26 @@ fn parse_query(params: &Params, key_prefix: &str) -> Result<Query, &'static str>
 
     Ok(Query {
         filter,
+        paging: Paging::parse(&params.order, &params.after)?,
         is_thorough: params.all.is_some(),
         ..query
     })
 }
 
-fn thorough_url(params: &Params) -> String {
+/// The address of the same search, from the cursor `after` on.
+fn address(params: &Params, after: &str, is_thorough: bool) -> String {
     let pairs = [
         ("q", params.q.as_str()),
         ("state", params.state.as_deref().unwrap_or_default()),
         ("reason", &params.reason),
         ("rule", &params.rule),
+        ("order", &params.order),
+        ("after", after),
     ];
     let pairs = pairs
         .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
-    format!("/search?{}&all", pairs.join("&"))
+    let all = if is_thorough { "&all" } else { "" };
+    format!("/search?{}{all}", pairs.join("&"))
 }
 
 /// Lists what the search could not look at, in words for the operator.

@@ -7,6 +7,8 @@ pub use idempotency_records::plain::text as visible;
 use idempotency_records::record::State;
 use idempotency_records::time::{moment, span};
 
+use crate::survey::Shortlist;
+
 pub const SHORT_ID_LEN: usize = 8;
 
 /// The short ID by which the access log names a record.
@@ -36,6 +38,11 @@ pub fn records(count: &u64) -> String {
         number(count),
         if *count == 1 { "" } else { "s" }
     )
+}
+
+/// The number of records on all pages of a list.
+pub fn count(list: &Shortlist) -> String {
+    records(&list.count())
 }
 
 pub const fn cause(reason: Reason) -> &'static str {

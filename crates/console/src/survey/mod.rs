@@ -3,6 +3,7 @@
 
 pub mod filter;
 mod head_start;
+mod paging;
 mod query;
 mod row;
 mod tally;
@@ -15,9 +16,10 @@ use idempotency::config::Config;
 use idempotency_records::record::Found;
 use idempotency_records::store::{Kind, Store};
 
+pub use self::paging::Paging;
 pub use self::query::Query;
 pub use self::row::Row;
-pub use self::tally::MAX_MATCHES;
+pub use self::tally::{MAX_MATCHES, Shortlist};
 pub use self::walk::{Findings, Progress, SearchArea};
 use self::walk::{Shared, Survey};
 
@@ -76,10 +78,16 @@ impl Surveys {
     /// Tells the surveys that list a record what it is after a change: `None` if it is gone.
     pub fn refresh(&self, record_id: &str, present: Option<&Found>) {
         for survey in self.drop_previous_and_find(record_id) {
-            survey
-                .findings()
+            let mut findings = survey.findings();
+            findings
                 .tally
                 .replace(record_id, present, survey.query.as_ref());
+
+            // Only a new survey can fill a page whose rows have all gone.
+            let listed = &findings.tally.listed;
+            if listed.left_out > 0 && listed.rows().next().is_none() {
+                findings.progress = Progress::Dropped;
+            }
         }
     }
 

@@ -7,6 +7,7 @@ use idempotency_records::scan::{
 use idempotency_records::search::{Clue, Fit, fit};
 
 use super::filter::Filter;
+use super::paging::Paging;
 use super::row::Row;
 
 const TRACE_ID_LEN: usize = 32;
@@ -31,6 +32,7 @@ pub struct Query {
     /// The clues if every comma separates two of them. Empty if the text has no comma.
     pub comma_clues: Vec<Clue>,
     pub filter: Filter,
+    pub paging: Paging,
     /// Whether to read all records, even if an index or a computed store key gives a quick result.
     pub is_thorough: bool,
 }

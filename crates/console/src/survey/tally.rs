@@ -1,25 +1,39 @@
 //! The counts and the few short lists that a scan of the store collects. Their size doesn't depend
 //! on the number of records.
 
+use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use idempotency_records::record::{Found, State};
 use idempotency_records::search::Search;
 
+use super::paging::Paging;
 use super::query::Query;
 use super::row::{Row, shortened};
 
-/// The most rows of a list in the overview, and of a search.
+/// The most rows of a list in the overview, and of a page of a search.
 const MAX_LISTED: usize = 100;
 pub const MAX_MATCHES: usize = 1_000;
 /// The most combinations of state and rule that are counted apart.
 const MAX_GROUPS: usize = 200;
 
-/// The first rows in some order, and the number of the others.
+/// The rows of one page, and the number of the others.
 #[derive(Debug, Clone, Default)]
 pub struct Shortlist {
     rows: BTreeMap<(u64, String), Row>,
+    /// The IDs of the rows that the counting pass has yet to see.
+    early: BTreeSet<String>,
+    pub on_earlier_pages: u64,
+    /// The number of records on later pages.
     pub left_out: u64,
+}
+
+/// Which pass has read a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// A quick one, after which the counting pass reads the record again.
+    Early,
+    Counting,
 }
 
 /// A state, the reason of a failure, and a rule.
@@ -29,7 +43,7 @@ pub type Group = (&'static str, &'static str, String);
 pub struct Tally {
     pub records: u64,
     pub groups: BTreeMap<Group, u64>,
-    /// Newest first: the matches of a search, or else the records whose outcome is unknown.
+    /// The matches of a search, or else the newest records whose outcome is unknown.
     pub listed: Shortlist,
     /// Oldest first.
     pub running: Shortlist,
@@ -46,38 +60,47 @@ impl Shortlist {
     }
 
     pub fn count(&self) -> u64 {
-        self.rows.len() as u64 + self.left_out
+        self.on_earlier_pages + self.rows.len() as u64 + self.left_out
     }
 
     pub fn can_release_any(&self) -> bool {
         self.rows().any(|row| row.can_release)
     }
 
-    /// Inserts the record by its `rank`, lowest first. Beyond `limit` rows, the last one is only
-    /// counted.
-    fn add(&mut self, rank: u64, found: &Found, limit: usize) {
+    /// Inserts the record if it belongs on this page of `limit` rows, and otherwise only counts it.
+    fn add(&mut self, found: &Found, paging: &Paging, limit: usize, pass: Pass) {
         let record_id = found.record_id();
+        let rank = paging.rank(found.created_ms);
+        let count = u64::from(pass == Pass::Counting);
+        if paging.is_on_earlier_page(rank, record_id) {
+            self.on_earlier_pages += count;
+            return;
+        }
+
         // Fast path: in a large store, nearly all records rank behind the last row of a full list.
         let is_behind = |(last, last_id): &(u64, String)| (rank, record_id) > (*last, last_id);
         if self.rows.len() >= limit && self.rows.keys().next_back().is_some_and(is_behind) {
-            self.left_out += 1;
+            self.left_out += count;
             return;
         }
 
         self.remove(record_id);
         self.rows
             .insert((rank, record_id.to_owned()), Row::from_record(found));
-        if self.rows.len() > limit {
-            self.rows.pop_last();
+        if pass == Pass::Early {
+            self.early.insert(record_id.to_owned());
+        }
+
+        if self.rows.len() > limit
+            && let Some(((_, last_id), _)) = self.rows.pop_last()
+            && !self.early.remove(&last_id)
+        {
             self.left_out += 1;
         }
     }
 
-    fn add_by_newest(&mut self, found: &Found, limit: usize) {
-        self.add(u64::MAX - found.created_ms, found, limit);
-    }
-
     fn remove(&mut self, record_id: &str) -> Option<Row> {
+        self.early.remove(record_id);
         let key = self
             .rows
             .keys()
@@ -92,14 +115,18 @@ impl Tally {
     pub fn add(&mut self, found: &Found, query: Option<&Query>) {
         match query {
             None => self.count_and_list(found),
-            Some(query) => self.list_if_match(found, query, |search| search.take(found)),
+            Some(query) => {
+                self.list_if_match(found, query, Pass::Counting, |search| search.take(found))
+            }
         }
     }
 
     /// Lists a match ahead of the pass over all records, which will see it again. The search counts
     /// each record that it can't judge, so this uses a copy, to count none twice.
     pub fn list_early(&mut self, found: &Found, query: &Query) {
-        self.list_if_match(found, query, |search| search.clone().take(found));
+        self.list_if_match(found, query, Pass::Early, |search| {
+            search.clone().take(found)
+        });
     }
 
     /// The rows of all lists.
@@ -116,14 +143,14 @@ impl Tally {
         if let Some(query) = query {
             // The record stays a match, although a resolution drops its labels.
             let present = present.filter(|found| query.filter.admits(&found.state, &found.rule));
-            for (list, limit) in [
-                (&mut self.listed, MAX_MATCHES),
-                (&mut self.alike, MAX_LISTED),
+            for (list, paging, limit) in [
+                (&mut self.listed, &query.paging, MAX_MATCHES),
+                (&mut self.alike, &Paging::NEWEST, MAX_LISTED),
             ] {
                 if list.remove(record_id).is_some()
                     && let Some(found) = present
                 {
-                    list.add_by_newest(found, limit);
+                    list.add(found, paging, limit, Pass::Counting);
                 }
             }
             return;
@@ -156,6 +183,7 @@ impl Tally {
         &mut self,
         found: &Found,
         query: &Query,
+        pass: Pass,
         fits: impl FnOnce(&mut Search) -> bool,
     ) {
         if !query.filter.admits(&found.state, &found.rule) {
@@ -170,9 +198,9 @@ impl Tally {
         };
 
         if is_match {
-            self.listed.add_by_newest(found, MAX_MATCHES);
+            self.listed.add(found, &query.paging, MAX_MATCHES, pass);
         } else if has_record_id {
-            self.alike.add_by_newest(found, MAX_LISTED);
+            self.alike.add(found, &Paging::NEWEST, MAX_LISTED, pass);
         }
     }
 
@@ -184,9 +212,13 @@ impl Tally {
 
         match found.state {
             State::Failed { .. } | State::Abandoned { .. } => {
-                self.listed.add_by_newest(found, MAX_LISTED)
+                self.listed
+                    .add(found, &Paging::NEWEST, MAX_LISTED, Pass::Counting);
             }
-            State::InFlight { .. } => self.running.add(found.created_ms, found, MAX_LISTED),
+            State::InFlight { .. } => {
+                self.running
+                    .add(found, &Paging::OLDEST, MAX_LISTED, Pass::Counting)
+            }
             State::Completed | State::Unreadable { .. } | State::Shadow { .. } => {}
         }
     }

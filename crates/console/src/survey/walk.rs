@@ -225,7 +225,11 @@ impl Survey {
             return self.read_all(shared, |percent| percent);
         };
 
-        let passes = if query.is_only_record_id() { 1 } else { 2 };
+        let (passes, take): (u64, fn(&Self, &mut Tally, &Found)) = if query.is_only_record_id() {
+            (1, Self::add)
+        } else {
+            (2, Self::list_early)
+        };
         let selection = Selection {
             beginnings: &[record_id],
             ..Selection::all(&shared.key_prefix)
@@ -236,16 +240,13 @@ impl Survey {
             scans,
             selection,
             Priority::Urgent,
-            Self::list_early,
+            take,
             |percent| percent / passes,
         )?;
         if query.is_only_record_id() || !self.findings().is_running() {
             return Ok(());
         }
 
-        // The next pass finds them again, and would count twice those that are left out.
-        self.findings().tally.listed.left_out = 0;
-        self.findings().tally.alike.left_out = 0;
         self.read_all(shared, |percent| 50 + percent / 2)
     }
 
