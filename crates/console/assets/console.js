@@ -1,14 +1,17 @@
-// Fills a page in while its survey runs, keeps the chart current, selects records, and sends a change only once.
+// Keeps a page current, selects records, and sends a change only once.
 'use strict';
 
 const WHILE_BUSY_MS = 300;
-const FOR_THE_CHART_MS = 4000;
+const WHILE_FOLLOWING_MS = 4000;
 
-function planRefresh() {
-  if (document.querySelector('[data-busy]')) {
+// The newest version of the page, while ticked rows keep it from being shown.
+let heldBack = null;
+
+function planRefresh(page) {
+  if (page.querySelector('[data-busy]')) {
     setTimeout(refresh, WHILE_BUSY_MS);
-  } else if (document.getElementById('traffic')) {
-    setTimeout(refresh, FOR_THE_CHART_MS);
+  } else if (page.querySelector('[data-follows]')) {
+    setTimeout(refresh, WHILE_FOLLOWING_MS);
   }
 }
 
@@ -16,40 +19,64 @@ async function refresh() {
   const address = new URL(location.href);
   address.searchParams.set('poll', '');
   const html = await fetch(address).then((response) => response.text()).catch(() => '');
-  const parts = new DOMParser().parseFromString(html, 'text/html').querySelectorAll('[data-live]');
-  if (parts.length === 0) {
+  const page = new DOMParser().parseFromString(html, 'text/html');
+  if (!page.querySelector('[data-live]')) {
     const notice = Object.assign(document.createElement('p'), { className: 'notice bad', role: 'alert' });
     notice.textContent = 'The console no longer answers, so this page is out of date. Reload it.';
     document.getElementById('survey').replaceChildren(notice);
+    heldBack = null;
     return;
   }
+  planRefresh(page);
+  show(page);
+}
+
+// While a row is ticked, the parts above the list hold still too, because their height changes.
+function show(page) {
+  const isHeld = document.querySelector('.records input:checked') !== null;
+  heldBack = isHeld ? page : null;
+  document.getElementById('news')?.replaceChildren(isHeld ? news(page) : '');
+
   const focused = document.activeElement?.id;
-  for (const part of parts) {
+  for (const part of page.querySelectorAll(isHeld ? '#traffic' : '[data-live]')) {
     const shown = document.getElementById(part.id);
     if (!shown.isEqualNode(part)) {
-      keepSelection(shown, part);
       shown.replaceWith(part);
     }
   }
   if (focused && document.activeElement?.id !== focused) {
     document.getElementById(focused)?.focus({ preventScroll: true });
   }
-  planRefresh();
 }
 
-// A record that has changed has another value, and is no longer the one that was selected.
-function keepSelection(shown, part) {
-  const selected = new Map([...shown.querySelectorAll('input:checked')].map((box) => [box.name, box.value]));
-  for (const box of part.querySelectorAll('[type=checkbox]')) {
-    box.checked = selected.get(box.name) === box.value;
+// Says what a list that holds still doesn't show.
+function news(page) {
+  const failure = page.querySelector('#survey .notice strong');
+  if (failure) {
+    return `${failure.textContent}.`;
+  }
+  const count = (root) => root.querySelector('.count')?.textContent ?? '0 records';
+  const rows = (root) => [...root.querySelectorAll('.records input')].map((box) => box.name + box.value).join();
+  if (count(page) === count(document) && rows(page) === rows(document)) {
+    return '';
+  }
+  return `The list has changed, and has ${count(page)}. Untick all rows to see it.`;
+}
+
+function showIfHeldBack() {
+  if (heldBack) {
+    show(heldBack);
   }
 }
+
+document.addEventListener('change', showIfHeldBack);
 
 document.addEventListener('click', ({ target }) => {
   if (target.id === 'choose-all') {
     const boxes = [...target.form.querySelectorAll('[type=checkbox]')];
     const checked = !boxes.every((box) => box.checked);
     boxes.forEach((box) => Object.assign(box, { checked }));
+    showIfHeldBack();
   }
 });
 
@@ -60,4 +87,4 @@ document.getElementById('confirm')?.addEventListener('click', (event) => {
   }
 });
 
-planRefresh();
+planRefresh(document);

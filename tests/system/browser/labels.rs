@@ -103,8 +103,8 @@ async fn select_the_two_resets(console: &Console, browser: &Browser) {
     browser.wait_for_final("#listed a").await;
     browser.click("#choose-all").await;
 
-    // A refresh replaces a list that has changed, which the appended text brings about. The two
-    // records must stay selected.
+    // The appended text makes the list differ from the one that a refresh gets. The two records
+    // must stay selected.
     browser
         .run("document.getElementById('matches').append('outdated'); return refresh()")
         .await;

@@ -114,7 +114,7 @@ impl Status {
                 percent: None,
                 failure: None,
             },
-            Progress::Failed { why } => Self {
+            Progress::Failed { why, .. } => Self {
                 percent: None,
                 failure: Some(Notice::from_error(Error::store(why), console)),
             },
@@ -157,7 +157,10 @@ pub fn overview(console: &Console, params: &Params) -> Page {
         .traffic
         .as_ref()
         .map(|traffic| traffic.chart(clock::now()));
-    let survey = Status::from_findings(&findings, console);
+    let mut survey = Status::from_findings(&findings, console);
+    if let Err(error) = console.surveys.check_store(&findings) {
+        survey.failure = Some(Notice::from_error(Error::store(error.message), console));
+    }
 
     let rules = findings
         .tally

@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use idempotency::config::Config;
+use idempotency_records::Error;
 use idempotency_records::record::Found;
+use idempotency_records::scan::RECORD_ID_LEN;
 use idempotency_records::store::{Kind, Store};
 
 pub use self::paging::Paging;
@@ -28,9 +30,10 @@ use self::walk::{Shared, Survey};
 const MAX_SURVEYS: usize = 8;
 /// How long a page waits for the end of its survey, before it shows what there is.
 const PAGE_WAIT: Duration = Duration::from_millis(700);
-/// An overview that stays open beside its chart is repeated after this many times as long as it
-/// took.
+/// An overview that stays open is repeated after this many times as long as it took.
 const RECOUNT_FACTOR: u32 = 10;
+/// For how long the end of a survey tells an open overview whether the store is up.
+const FRESH_FOR: Duration = Duration::from_secs(3);
 
 /// Why a page asks for a survey.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,6 +76,16 @@ impl Surveys {
     ) -> Findings {
         self.reuse_or_start(query, visit, config)
             .resume_and_wait(PAGE_WAIT)
+    }
+
+    /// Reads one key, unless the survey runs or has just ended. A large store is counted too rarely
+    /// for a count to notice an outage.
+    pub fn check_store(&self, findings: &Findings) -> Result<(), Error> {
+        if matches!(findings.progress, Progress::Done { at } if at.elapsed() > FRESH_FOR) {
+            let key = self.shared.key_prefix.clone() + &"0".repeat(RECORD_ID_LEN);
+            self.shared.read(&mut *self.shared.store.open()?, &key)?;
+        }
+        Ok(())
     }
 
     /// Tells the surveys that list a record what it is after a change: `None` if it is gone.
@@ -190,7 +203,9 @@ fn is_reusable(survey: &Survey, visit: Visit) -> bool {
         (Visit::Again, _) | (_, Progress::Dropped) => false,
         (_, Progress::Running { .. }) => true,
         (Visit::Load, Progress::Failed { .. }) => false,
-        (Visit::Poll, Progress::Failed { .. }) => true,
+        (Visit::Poll, Progress::Failed { at, .. }) => {
+            survey.query.is_some() || at.elapsed() < FRESH_FOR
+        }
         (Visit::Load, Progress::Done { at }) => {
             let took = findings.took(*at);
             took > PAGE_WAIT && at.elapsed() < took

@@ -82,6 +82,7 @@ pub enum Progress {
     },
     Failed {
         why: String,
+        at: Instant,
     },
     /// The survey is given up, and starts again if a page asks.
     Dropped,
@@ -153,7 +154,10 @@ impl Survey {
         thread::spawn(move || {
             let end = match walker.walk(&shared, &hints) {
                 Ok(()) => Progress::Done { at: clock::now() },
-                Err(error) => Progress::Failed { why: error.message },
+                Err(error) => Progress::Failed {
+                    why: error.message,
+                    at: clock::now(),
+                },
             };
             walker.end(end);
         });
