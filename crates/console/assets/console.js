@@ -87,4 +87,8 @@ document.getElementById('confirm')?.addEventListener('click', (event) => {
   }
 });
 
+// Going back to a page that a form has led to would ask to send that form again. After this, the
+// browser gets the page's address instead, which leads to the record or to the overview.
+document.addEventListener('submit', () => history.replaceState(null, '', location.href));
+
 planRefresh(document);

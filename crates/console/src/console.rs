@@ -4,15 +4,23 @@ use std::sync::Arc;
 
 use idempotency::config::Config;
 use idempotency_records::audit::WriteAudit;
-use idempotency_records::store::Store;
+use idempotency_records::store::{Kind, Store};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::decisions::Decisions;
+use crate::outcome::{BatchReceipt, ChangeReceipt};
+use crate::receipts::Receipts;
 use crate::survey::Surveys;
 use crate::traffic::{ReadStats, Traffic};
 
 /// Stands for a record's trace id in [`Options::trace_url`].
 pub const TRACE_ID: &str = "{trace_id}";
+
+const MAX_CHANGE_RECEIPTS: usize = 1_000;
+/// Each may have a thousand rows.
+const MAX_BATCH_RECEIPTS: usize = 20;
+/// How often a change tries to get the lock of SQLite, and waits for it.
+const SQLITE_TRIES: u32 = 8;
 
 /// Returns the filter's configuration as it is now, or a message for the operator.
 pub type LoadConfig = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
@@ -36,6 +44,8 @@ pub struct Console {
     pub traffic: Option<Arc<Traffic>>,
     pub audit: WriteAudit,
     pub decisions: Decisions,
+    pub changes: Receipts<ChangeReceipt>,
+    pub batches: Receipts<BatchReceipt>,
     pub csrf_token: String,
     config: Option<LoadConfig>,
     trace_url: Option<String>,
@@ -62,10 +72,23 @@ impl Console {
             traffic: stats.map(Traffic::start_sampling),
             audit,
             decisions: Decisions::default(),
+            changes: Receipts::new(MAX_CHANGE_RECEIPTS),
+            batches: Receipts::new(MAX_BATCH_RECEIPTS),
             csrf_token,
             config,
             trace_url,
         }
+    }
+
+    /// The store, with a timeout that all tries of a change share if SQLite is locked.
+    pub fn store_for_changes(&self) -> Store {
+        let mut store = self.store.clone();
+        if let Store::Database { timeout, .. } = &mut store
+            && self.store.kind() == Kind::Sqlite
+        {
+            *timeout /= SQLITE_TRIES;
+        }
+        store
     }
 
     /// Loads the configuration anew, which may read its file. An error says why there is none.

@@ -46,6 +46,16 @@ impl Decisions {
         self.lock().clone()
     }
 
+    /// The decisions about one record, newest first.
+    pub fn about(&self, record_id: &str) -> Vec<Decision> {
+        self.lock()
+            .decisions
+            .iter()
+            .filter(|decision| decision.was.record_id == record_id)
+            .cloned()
+            .collect()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Latest> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -10,7 +10,9 @@ mod console;
 mod decisions;
 mod fence;
 mod listener;
+mod outcome;
 mod pages;
+mod receipts;
 mod survey;
 mod traffic;
 

@@ -191,7 +191,7 @@ async fn a_change_from_a_foreign_host_or_origin_is_refused() {
     operator
         .send(&under(&change, "console.internal"))
         .await
-        .expect(200, "Released");
+        .expect(303, "");
     assert_eq!(redis.record(&key), "");
 }
 
@@ -279,8 +279,9 @@ async fn assert_other_origins_are_refused(operator: &OnCall, change: &Request) {
         .send(&change.clone().without("origin"))
         .await
         .expect(403, "doesn't come from a page");
-    operator
-        .send(&change.clone().method("GET"))
-        .await
-        .expect(405, "");
+    let page = operator.send(&change.clone().method("GET")).await;
+    assert_eq!(
+        page.expect(303, "").response.header("location"),
+        change.path.strip_suffix("/change")
+    );
 }

@@ -97,11 +97,16 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             2
         );
 
-        // The same confirmation releases nothing a second time.
+        // The same confirmation releases nothing a second time, and a colleague's is told why.
         operator
             .submit(&form)
             .await
-            .expect(409, "Released 0 of 5 records");
+            .expect(409, "Released 2 of 5 records");
+        operator
+            .submit(&form.with(&[("by", "ben")]))
+            .await
+            .expect(409, "Released 0 of 5 records")
+            .expect(409, "released by ann");
 
         assert_eq!(operator.audited("redis_key"), released);
         assert_eq!(operator.audited("note"), ["outage 7"; 2]);

@@ -97,8 +97,12 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
         );
         assert_eq!(redis.command(&["TYPE", &failed]), redis_type);
 
-        // The same form is refused a second time, as after a reload in the browser.
-        operator.submit(&preview.form()).await.expect(409, CHANGED);
+        // The same form only leads to its result again, and one with another response is refused.
+        let resolved = redis.record(&failed);
+        operator.submit(&preview.form()).await.expect(200, "Done");
+        let other = preview.form().with(&[("body", "{}")]);
+        operator.submit(&other).await.expect(409, CHANGED);
+        assert_eq!(redis.record(&failed), resolved);
 
         // The other record is released, and the resolved one is forgotten.
         operator
@@ -177,7 +181,9 @@ async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
             .preview(&key, &[&[("action", "replace")], &RESOLVE[1..]].concat())
             .await;
         operator.submit(&replace).await.expect(200, "Replaced");
-        operator.submit(&replace).await.expect(409, CHANGED);
+        operator.submit(&replace).await.expect(200, "Replaced");
+        let other = replace.with(&[("body", "{}")]);
+        operator.submit(&other).await.expect(409, CHANGED);
         let stored = inspect(&redis, &key);
         assert_eq!(
             [&stored["response"]["body"], &stored["resolved"]["from"]],
@@ -448,12 +454,11 @@ async fn assert_one_confirmation_wins(redis: &RedisServer, operator: &OnCall, ke
         operator.preview(key, &RESOLVE).await,
         operator.preview(key, &RELEASE).await,
     );
-    let pages = testkit::all_at_once(
-        [&resolve, &release]
-            .repeat(4)
-            .into_iter()
-            .map(|form| operator.submit(form)),
-    );
+    let forms: Vec<_> = (0..8)
+        .zip([&resolve, &release].repeat(4))
+        .map(|(number, form)| form.clone().with(&[("by", &format!("operator {number}"))]))
+        .collect();
+    let pages = testkit::all_at_once(forms.iter().map(|form| operator.submit(form)));
     let mut statuses: Vec<u16> = pages
         .await
         .iter()

@@ -81,7 +81,11 @@ async fn assert_a_long_list_is_cut(operator: &OnCall) {
 async fn assert_failed_records_are_released_once(operator: &OnCall, keys: [String; 2]) {
     let form = preview_all(operator, &operator.search("acme").await).await;
     operator.submit(&form).await.expect(200, "Released 2 of 2");
-    operator.submit(&form).await.expect(409, "Released 0 of 2");
+    let colleagues = form.with(&[("by", "ben")]);
+    operator
+        .submit(&colleagues)
+        .await
+        .expect(409, "Released 0 of 2");
     assert_eq!(operator.audited("redis_key"), keys);
     operator
         .overview()

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use askama::Template;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
 use idempotency::record::encryption::Protection;
 use idempotency_records::change::{Change, Signature};
 use idempotency_records::record::Found;
@@ -13,10 +14,12 @@ use idempotency_records::{Error, seal};
 
 use super::apply::{self, Outcome};
 use super::form::Fields;
+use super::retry::{self, Retry};
 use super::{Notice, Page, render, words};
 use crate::console::Console;
-use crate::fence;
+use crate::outcome::{BatchEntry, BatchReceipt, EntryState};
 use crate::survey::{MAX_MATCHES, Row};
+use crate::{fence, receipts};
 
 /// The form of a list, or of the preview.
 pub struct Batch {
@@ -25,31 +28,12 @@ pub struct Batch {
     fields: Fields,
 }
 
-/// What has become of a chosen record.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum EntryState {
-    Ready,
-    Released,
-    Changed,
-    Gone,
-    Denied,
-    Unconfirmed,
-    Untried,
-}
-
-struct BatchEntry<'a> {
-    record_id: &'a str,
-    state: EntryState,
-    /// The record as it was last read.
-    row: Option<Row>,
-}
-
 #[derive(Template)]
 #[template(path = "batch_preview.html")]
 struct Preview<'a> {
     notice: Option<Notice>,
-    ready: Vec<BatchEntry<'a>>,
-    others: Vec<BatchEntry<'a>>,
+    ready: Vec<BatchEntry>,
+    others: Vec<BatchEntry>,
     has_earlier_attempts: bool,
     has_forgotten_keys: bool,
     store: &'a Store,
@@ -60,9 +44,14 @@ struct Preview<'a> {
 #[derive(Template)]
 #[template(path = "batch_result.html")]
 struct Results<'a> {
-    notice: Notice,
-    released: Vec<BatchEntry<'a>>,
-    others: Vec<BatchEntry<'a>>,
+    notice: &'a Notice,
+    released: &'a [BatchEntry],
+    others: &'a [BatchEntry],
+    /// Those that a failure has left over.
+    remaining: Vec<&'a BatchEntry>,
+    by: &'a str,
+    note: &'a str,
+    csrf_token: &'a str,
 }
 
 /// A connection, and the keys for labels.
@@ -76,7 +65,7 @@ pub fn preview(console: &Console, batch: &Batch) -> Page {
     render_preview(console, batch, None)
 }
 
-/// Releases the chosen records one by one, and renders the results.
+/// Releases the chosen records one by one, and redirects to the results.
 pub fn apply(console: &Console, batch: &Batch) -> Page {
     let signature = match batch.fields.signature() {
         Ok(signature) => signature,
@@ -84,20 +73,19 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
             return render_preview(console, batch, Some(Notice::from_error(error, console)));
         }
     };
-    let mut reader = Reader::open(console)?;
+    let mut reader = match Reader::open(console) {
+        Ok(reader) => reader,
+        Err(notice) => return Ok(batch.offer_again(console, "/release/change", notice)),
+    };
 
     // The first failure ends the batch. The next release would likely fail too, after another
     // timeout, or would also lack its audit line.
     let mut failure = None;
     let mut entries = Vec::new();
     for (record_id, seen) in &batch.chosen {
-        let mut entry = BatchEntry {
-            record_id,
-            state: EntryState::Untried,
-            row: None,
-        };
+        let mut entry = BatchEntry::untried(record_id, seen);
         if failure.is_none() {
-            failure = reader.release(&mut entry, seen, signature).err();
+            failure = reader.release(&mut entry, signature).err();
         }
         entries.push(entry);
     }
@@ -105,6 +93,19 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
     let (released, others): (Vec<_>, Vec<_>) = entries
         .into_iter()
         .partition(|entry| entry.state == EntryState::Released);
+
+    let form = batch.entries().into_iter().flat_map(<[&str; 2]>::from);
+    let receipt_id = receipts::id_of(&console.csrf_token, form);
+    let to_receipt = Redirect::to(&format!("/released/{receipt_id}")).into_response();
+    // This very form has released the records before.
+    let earlier = console.batches.get(&receipt_id);
+    if released.is_empty()
+        && failure.is_none()
+        && earlier.is_some_and(|earlier| !earlier.released.is_empty())
+    {
+        return Ok(to_receipt);
+    }
+
     let notice = match failure {
         Some(notice) => notice,
         None if others.is_empty() && has_forgotten_keys(&released) => Notice::new(
@@ -123,28 +124,46 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
         }
     };
 
-    let page = Results {
+    let receipt = BatchReceipt {
         notice,
         released,
         others,
+        by: batch.fields.by.clone(),
+        note: batch.fields.note.clone(),
+    };
+    console.batches.add(&receipt_id, receipt);
+    Ok(to_receipt)
+}
+
+/// Renders the results of a release, or leads to the decisions if they are no longer kept.
+pub fn show_receipt(console: &Console, receipt_id: &str) -> Page {
+    let Some(receipt) = console.batches.get(receipt_id) else {
+        return Ok(Redirect::to("/decisions").into_response());
+    };
+
+    let remaining = receipt
+        .others
+        .iter()
+        .filter(|entry| !matches!(entry.state, EntryState::Changed | EntryState::Gone))
+        .collect();
+    let page = Results {
+        notice: &receipt.notice,
+        released: &receipt.released,
+        others: &receipt.others,
+        remaining,
+        by: &receipt.by,
+        note: &receipt.note,
+        csrf_token: &console.csrf_token,
     };
     Ok(render(page.notice.status, &page))
 }
 
 /// Reads the chosen records again, and renders which of them can still be released.
 fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
-    let mut reader = Reader::open(console)?;
-    let mut entries = Vec::new();
-    for (record_id, seen) in &batch.chosen {
-        let found = reader
-            .read(record_id)
-            .map_err(|error| Notice::from_error(error, console))?;
-        entries.push(BatchEntry {
-            record_id,
-            state: EntryState::from_record(found.as_ref(), seen),
-            row: found.as_ref().map(Row::from_record),
-        });
-    }
+    let entries = match read_entries(console, batch) {
+        Ok(entries) => entries,
+        Err(notice) => return Ok(batch.offer_again(console, "/release/preview", notice)),
+    };
 
     let (ready, others): (Vec<_>, Vec<_>) = entries
         .into_iter()
@@ -172,7 +191,18 @@ fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> P
     Ok(render(status, &page))
 }
 
-fn has_forgotten_keys(entries: &[BatchEntry<'_>]) -> bool {
+fn read_entries(console: &Console, batch: &Batch) -> Result<Vec<BatchEntry>, Notice> {
+    let mut reader = Reader::open(console)?;
+    let mut entries = Vec::new();
+    for (record_id, seen) in &batch.chosen {
+        let mut entry = BatchEntry::untried(record_id, seen);
+        reader.read_into(&mut entry)?;
+        entries.push(entry);
+    }
+    Ok(entries)
+}
+
+fn has_forgotten_keys(entries: &[BatchEntry]) -> bool {
     entries
         .iter()
         .flat_map(|entry| &entry.row)
@@ -215,6 +245,45 @@ impl Batch {
         }
         Ok(Self { chosen, fields })
     }
+
+    /// The names and values of the form, without its CSRF token.
+    fn entries(&self) -> Vec<(&str, &str)> {
+        let mut entries = vec![("by", self.fields.by.as_str()), ("note", &self.fields.note)];
+        for (record_id, seen) in &self.chosen {
+            entries.push((record_id, seen));
+        }
+        entries
+    }
+
+    /// Keeps the form after a failure that came before the first release.
+    fn offer_again(&self, console: &Console, address: &str, notice: Notice) -> Response {
+        let count = words::records(&(self.chosen.len() as u64));
+        let page = Retry {
+            notice: retry::before_any_change(notice),
+            address,
+            entries: self.entries(),
+            typed: vec![
+                ("release", &count),
+                ("who", &self.fields.by),
+                ("why", &self.fields.note),
+            ],
+            decisions: Vec::new(),
+            csrf_token: &console.csrf_token,
+        };
+        page.respond()
+    }
+}
+
+impl BatchEntry {
+    fn untried(record_id: &str, seen: &str) -> Self {
+        Self {
+            record_id: record_id.to_owned(),
+            seen: seen.to_owned(),
+            state: EntryState::Untried,
+            row: None,
+            decision: None,
+        }
+    }
 }
 
 impl EntryState {
@@ -247,7 +316,7 @@ impl EntryState {
 impl<'a> Reader<'a> {
     fn open(console: &'a Console) -> Result<Self, Notice> {
         let records = console
-            .store
+            .store_for_changes()
             .open()
             .map_err(|error| Notice::from_error(error, console))?;
         let protect = console.load_config().ok().and_then(|config| config.protect);
@@ -268,26 +337,32 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
-    /// Releases one record if it is still as the operator has `seen` it, and updates `entry` and
-    /// the surveys. An error ends the batch.
-    fn release(
-        &mut self,
-        entry: &mut BatchEntry<'_>,
-        seen: &str,
-        signature: Signature<'_>,
-    ) -> Result<(), Notice> {
-        let console = self.console;
-        let record_id = entry.record_id;
+    /// Reads an entry's record, and notes in the entry what has become of it.
+    fn read_into(&mut self, entry: &mut BatchEntry) -> Result<Option<Found>, Notice> {
         let found = self
-            .read(record_id)
-            .map_err(|error| Notice::from_error(error, console))?;
+            .read(&entry.record_id)
+            .map_err(|error| Notice::from_error(error, self.console))?;
 
-        entry.state = EntryState::from_record(found.as_ref(), seen);
+        entry.state = EntryState::from_record(found.as_ref(), &entry.seen);
         entry.row = found.as_ref().map(Row::from_record);
+        if entry.state != EntryState::Ready {
+            let decisions = self.console.decisions.about(&entry.record_id);
+            entry.decision = decisions
+                .into_iter()
+                .find(|decision| decision.was.seen == entry.seen);
+        }
+        Ok(found)
+    }
+
+    /// Releases one record if it is still as the operator has seen it, and updates `entry` and the
+    /// surveys. An error ends the batch.
+    fn release(&mut self, entry: &mut BatchEntry, signature: Signature<'_>) -> Result<(), Notice> {
+        let console = self.console;
+        let found = self.read_into(entry)?;
         let found = match &found {
             Some(found) if entry.state == EntryState::Ready => found,
             _ => {
-                console.surveys.refresh(record_id, found.as_ref());
+                console.surveys.refresh(&entry.record_id, found.as_ref());
                 return Ok(());
             }
         };
@@ -309,11 +384,11 @@ impl<'a> Reader<'a> {
         entry.state = state;
 
         if state == EntryState::Released {
-            console.surveys.refresh(record_id, None);
+            console.surveys.refresh(&entry.record_id, None);
         } else if state != EntryState::Denied {
             // It is no longer known what the record is.
             entry.row = None;
-            console.surveys.invalidate(record_id);
+            console.surveys.invalidate(&entry.record_id);
         }
         result
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use askama::Template;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect};
 use idempotency::config::Mode;
 use idempotency::record::encryption::Protection;
 use idempotency_records::answer::Answer;
@@ -14,12 +15,14 @@ use idempotency_records::{Error, seal};
 
 use super::apply::{self, Outcome};
 use super::form::Fields;
-use super::record::Subject;
+use super::record::{self, Subject};
 use super::response::Stored;
+use super::retry::{self, Retry};
 use super::{Notice, Page, render, words};
 use crate::console::Console;
-use crate::fence;
+use crate::outcome::ChangeReceipt;
 use crate::survey::Row;
+use crate::{fence, receipts};
 
 /// A change that the record allows.
 struct Plan<'a> {
@@ -59,7 +62,18 @@ struct Preview<'a> {
 
 /// Renders the change for confirmation, or the form again with what is wrong.
 pub fn preview(console: &Console, record_id: &str, fields: &Fields) -> Page {
-    let subject = Subject::read(console, record_id)?;
+    let subject = match Subject::read(console, record_id) {
+        Ok(subject) => subject,
+        Err(notice) => {
+            return offer_again(
+                console,
+                record_id,
+                "preview",
+                fields,
+                retry::before_any_change(notice),
+            );
+        }
+    };
     let plan = match Plan::from_form(&subject, fields) {
         Ok(plan) => plan,
         Err(error) => {
@@ -98,34 +112,98 @@ pub fn preview(console: &Console, record_id: &str, fields: &Fields) -> Page {
 
 /// Returns from the preview to the form.
 pub fn edit(console: &Console, record_id: &str, fields: &Fields) -> Page {
-    let subject = Subject::read(console, record_id)?;
+    let subject = match Subject::read(console, record_id) {
+        Ok(subject) => subject,
+        Err(notice) => {
+            return offer_again(
+                console,
+                record_id,
+                "edit",
+                fields,
+                retry::before_any_change(notice),
+            );
+        }
+    };
     let notice = check_unchanged(&subject, fields)
         .err()
         .map(|error| Notice::from_error(error, console));
     Ok(subject.render_page(notice, fields))
 }
 
-/// Makes the change, updates the surveys, and renders the record as it is now.
+/// Makes the change, updates the surveys, and redirects to the record. Unless the change is known
+/// to be made, it renders the form again.
 pub fn apply(console: &Console, record_id: &str, fields: &Fields) -> Page {
-    let mut subject = Subject::read(console, record_id)?;
+    let mut subject = match Subject::read(console, record_id) {
+        Ok(subject) => subject,
+        Err(notice) => {
+            return offer_again(
+                console,
+                record_id,
+                "change",
+                fields,
+                retry::before_any_change(notice),
+            );
+        }
+    };
+
+    let values = fields.entries().map(|(_, value)| value);
+    let receipt_id = receipts::id_of(&console.csrf_token, values.into_iter().chain([record_id]));
+    let to_receipt = Redirect::to(&format!("/records/{record_id}?done={receipt_id}"));
+    // This very form has made the change before.
+    if check_unchanged(&subject, fields).is_err() && console.changes.get(&receipt_id).is_some() {
+        return Ok(to_receipt.into_response());
+    }
+
     let applied = Plan::from_form(&subject, fields)
         .map_err(|error| Notice::from_error(error, console))
         .and_then(|plan| plan.apply(&mut subject));
-    let is_applied = applied.is_ok();
-    let (Ok(notice) | Err(notice)) = applied;
-
     let after = Subject::read(console, record_id);
-    if is_applied {
-        match &after {
-            Ok(after) => console.surveys.refresh(record_id, after.found.as_ref()),
-            Err(_) => console.surveys.invalidate(record_id),
-        }
-    }
+    let notice = match (applied, &after) {
+        (Ok(notice), _) => notice,
+        (Err(notice), Ok(after)) => return Ok(after.render_page(Some(notice), fields)),
+        (Err(notice), Err(_)) => return offer_again(console, record_id, "change", fields, notice),
+    };
 
-    // If the record can't be read again, show the result of the change and not that error.
-    let Ok(after) = after else { return Err(notice) };
-    let blank = Fields::signed_by(&fields.by);
-    Ok(after.render_page(Some(notice), if is_applied { &blank } else { fields }))
+    match &after {
+        Ok(after) => console.surveys.refresh(record_id, after.found.as_ref()),
+        Err(_) => console.surveys.invalidate(record_id),
+    }
+    let found_after = after.ok().and_then(|after| after.found);
+    let receipt = ChangeReceipt {
+        record_id: record_id.to_owned(),
+        notice,
+        tag_after: found_after.as_ref().map(fence::state_tag),
+    };
+    console.changes.add(&receipt_id, receipt);
+    Ok(to_receipt.into_response())
+}
+
+/// Keeps the form of a record that can't be read, so that it can be sent to `step` again.
+fn offer_again(
+    console: &Console,
+    record_id: &str,
+    step: &str,
+    fields: &Fields,
+    notice: Notice,
+) -> Page {
+    record::check_id(record_id)?;
+    let page = Retry {
+        notice,
+        address: &format!("/records/{record_id}/{step}"),
+        entries: fields.entries().to_vec(),
+        typed: vec![
+            ("record", words::short(record_id)),
+            ("decision", &fields.action),
+            ("who", &fields.by),
+            ("why", &fields.note),
+            ("status", &fields.status),
+            ("headers", &fields.headers),
+            ("body", &fields.body),
+        ],
+        decisions: console.decisions.about(record_id),
+        csrf_token: &console.csrf_token,
+    };
+    Ok(page.respond())
 }
 
 /// The record, if it is the one that the operator has seen.

@@ -9,6 +9,7 @@ mod lists;
 mod next_retry;
 mod record;
 mod response;
+mod retry;
 mod search;
 mod time_line;
 mod words;
@@ -19,11 +20,12 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, Path, Query, State};
 use axum::http::{StatusCode, header};
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, get, post};
 use idempotency_records::{Error, ErrorKind};
 
 use crate::console::Console;
+use crate::outcome::Notice;
 
 type Shared = State<Arc<Console>>;
 
@@ -46,15 +48,23 @@ pub fn routes(console: Arc<Console>) -> Router {
         )
         .route(
             "/records/{record_id}",
-            get(|State(console): Shared, Path(record_id): Path<String>| {
-                blocking(move || record::show(&console, &record_id))
-            }),
+            get(
+                |State(console): Shared, Path(record_id): Path<String>, Query(params)| {
+                    blocking(move || record::show(&console, &record_id, &params))
+                },
+            ),
         )
         .route("/records/{record_id}/preview", form_route(change::preview))
         .route("/records/{record_id}/edit", form_route(change::edit))
         .route("/records/{record_id}/change", form_route(change::apply))
         .route("/release/preview", batch_route(batch::preview))
         .route("/release/change", batch_route(batch::apply))
+        .route(
+            "/released/{receipt_id}",
+            get(|State(console): Shared, Path(receipt_id): Path<String>| {
+                blocking(move || batch::show_receipt(&console, &receipt_id))
+            }),
+        )
         .route(
             "/decisions",
             get(|State(console): Shared| blocking(move || decisions::show(&console))),
@@ -85,7 +95,8 @@ fn asset(content_type: &'static str, content: &'static str) -> MethodRouter<Arc<
     get(move || async move { ([(header::CONTENT_TYPE, content_type)], content) })
 }
 
-/// The route of a page that takes the form of one record, after a check of its CSRF token.
+/// The route of a page that takes the form of one record, after a check of its CSRF token. Without
+/// a form, its address leads to the record.
 fn form_route(page: fn(&Console, &str, &form::Fields) -> Page) -> MethodRouter<Arc<Console>> {
     post(
         move |State(console): Shared,
@@ -97,9 +108,14 @@ fn form_route(page: fn(&Console, &str, &form::Fields) -> Page) -> MethodRouter<A
             })
         },
     )
+    .get(async |Path(record_id): Path<String>| -> Page {
+        record::check_id(&record_id)?;
+        Ok(Redirect::to(&format!("/records/{record_id}")).into_response())
+    })
 }
 
-/// The route of a page that takes the form of several records.
+/// The route of a page that takes the form of several records. Without a form, its address leads to
+/// the overview.
 fn batch_route(page: fn(&Console, &batch::Batch) -> Page) -> MethodRouter<Arc<Console>> {
     post(
         move |State(console): Shared, Form(fields): Form<Vec<(String, String)>>| {
@@ -109,6 +125,7 @@ fn batch_route(page: fn(&Console, &batch::Batch) -> Page) -> MethodRouter<Arc<Co
             })
         },
     )
+    .get(async || Redirect::to("/"))
 }
 
 /// Runs a page on a thread that may block, and turns a panic into an error page.
@@ -130,13 +147,11 @@ fn render(status: StatusCode, page: &impl Template) -> Response {
     }
 }
 
-/// A message at the top of a page, or a page of its own.
 #[derive(Template)]
 #[template(path = "notice.html")]
-pub struct Notice {
-    status: StatusCode,
-    title: String,
-    text: String,
+struct NoticePage<'a> {
+    title: &'a str,
+    text: &'a str,
 }
 
 impl Notice {
@@ -184,6 +199,10 @@ impl Notice {
 
 impl IntoResponse for Notice {
     fn into_response(self) -> Response {
-        render(self.status, &self)
+        let page = NoticePage {
+            title: &self.title,
+            text: &self.text,
+        };
+        render(self.status, &page)
     }
 }

@@ -12,12 +12,14 @@ use idempotency_records::record::{Found, State};
 use idempotency_records::scan::{RECORD_ID_LEN, is_hexadecimal};
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
+use serde::Deserialize;
 
 use super::form::{self, Fields};
 use super::response::Stored;
 use super::time_line::{self, Event};
 use super::{Notice, Page, next_retry, render, words};
 use crate::console::Console;
+use crate::decisions::Decision;
 use crate::fence;
 
 /// The record that a page is about, as just read, with the open connection and the configuration.
@@ -30,6 +32,14 @@ pub struct Subject<'a> {
     pub config: Result<Config, String>,
 }
 
+/// The query of the address.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Params {
+    /// The ID of a change's receipt.
+    done: String,
+}
+
 #[derive(Template)]
 #[template(path = "record.html")]
 struct RecordPage<'a> {
@@ -37,6 +47,7 @@ struct RecordPage<'a> {
     store: &'a Store,
     notice: Option<Notice>,
     record: Option<Record<'a>>,
+    decisions: Vec<Decision>,
     fields: &'a Fields,
     csrf_token: &'a str,
 }
@@ -63,19 +74,40 @@ struct Record<'a> {
     can_forget: bool,
 }
 
-pub fn show(console: &Console, record_id: &str) -> Page {
-    Ok(Subject::read(console, record_id)?.render_page(None, &Fields::default()))
+/// Renders the record, below the result of the change that has led here.
+pub fn show(console: &Console, record_id: &str, params: &Params) -> Page {
+    let subject = Subject::read(console, record_id);
+    let receipt = console.changes.get(&params.done);
+    let Some(receipt) = receipt.filter(|receipt| receipt.record_id == record_id) else {
+        return Ok(subject?.render_page(None, &Fields::default()));
+    };
+
+    // If the record can't be read, show the result of the change and not that error.
+    let mut notice = receipt.notice.clone();
+    let Ok(subject) = subject else {
+        return Err(notice);
+    };
+    if subject.found.as_ref().map(fence::state_tag) != receipt.tag_after {
+        notice.text += " The record may have changed since. This page shows it as it is now.";
+    }
+    Ok(subject.render_page(Some(notice), &Fields::default()))
+}
+
+pub fn check_id(record_id: &str) -> Result<(), Notice> {
+    if record_id.len() == RECORD_ID_LEN && is_hexadecimal(record_id) {
+        Ok(())
+    } else {
+        Err(Notice::no_page())
+    }
 }
 
 impl<'a> Subject<'a> {
     /// Reads the record with this ID and the configuration, and decrypts the labels that it can.
     pub fn read(console: &'a Console, record_id: &'a str) -> Result<Self, Notice> {
-        if record_id.len() != RECORD_ID_LEN || !is_hexadecimal(record_id) {
-            return Err(Notice::no_page());
-        }
+        check_id(record_id)?;
 
         let failed = |error| Notice::from_error(error, console);
-        let mut records = console.store.open().map_err(failed)?;
+        let mut records = console.store_for_changes().open().map_err(failed)?;
         let mut found = records
             .read(&[&console.key_prefix, record_id].concat())
             .map_err(failed)?;
@@ -120,6 +152,7 @@ impl<'a> Subject<'a> {
                 .found
                 .as_ref()
                 .map(|found| self.describe(found, fields)),
+            decisions: self.console.decisions.about(self.record_id),
             fields,
             csrf_token: &self.console.csrf_token,
         };

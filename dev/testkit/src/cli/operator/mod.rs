@@ -89,8 +89,13 @@ impl Operator {
         self.send(&self.request(path)).await
     }
 
+    /// Sends the form, and follows its redirect.
     pub async fn submit(&self, form: &Form) -> Page {
-        self.send(&self.submission(form)).await
+        let page = self.send(&self.submission(form)).await;
+        match page.response.header("location") {
+            Some(location) => self.get(location).await,
+            None => page,
+        }
     }
 
     /// A new count, once it is complete.
