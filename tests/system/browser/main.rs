@@ -10,6 +10,7 @@
     missing_docs
 )]
 
+mod bad_day;
 mod browser;
 mod chromium;
 mod hostile;

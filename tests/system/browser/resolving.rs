@@ -13,7 +13,7 @@ use crate::shop_behind_envoy::{Failure, ShopBehindEnvoy, TRACE_ID, charge, page,
 
 const RECEIPT: &str = "{\n  \"id\": \"pay_7\",\n  \"amount\": 4200\n}";
 
-/// The four scenarios share one browser and one console.
+/// The scenarios share one browser and one console.
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_resolve_failed_charges_and_none_runs_twice() {
     let (shop, browser, traces) = tokio::join!(
@@ -30,15 +30,16 @@ async fn operators_resolve_failed_charges_and_none_runs_twice() {
     the_trace_server_gets_no_referrer(&traces, &console, &browser).await;
     the_keyboard_is_enough(&shop, &console, &browser).await;
     the_second_operator_is_told_and_the_first_response_stays(&shop, &console, &browser).await;
+    a_decision_can_be_reloaded_and_shared(&shop, &console, &browser).await;
 
     // The audit log names Ada for the first scenario, Kim for the one with the keyboard, and Ada
-    // for the last. There, Ben's resolution was refused, so it has no line.
+    // for the next. There, Ben's resolution was refused, so it has no line. Lea's release has one.
     let names: Vec<_> = console
         .audit_lines()
         .iter()
         .map(|line| line["by"].clone())
         .collect();
-    assert_eq!(names, ["Ada", "Kim", "Ada"]);
+    assert_eq!(names, ["Ada", "Kim", "Ada", "Lea"]);
 }
 
 async fn a_pasted_424_becomes_a_201_within_five_clicks(
@@ -198,10 +199,58 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
         "the form for forgetting the record must not inherit Ben's note for his resolution"
     );
     looks::check(browser, "second-operator").await;
+
+    // A correction starts from Ada's response.
+    assert_eq!(browser.text("#status").await, "201");
+    assert_eq!(browser.text("#data").await, RECEIPT);
+    browser
+        .assert_shows("#headers", "location: /payments/pay_7")
+        .await;
+}
+
+async fn a_decision_can_be_reloaded_and_shared(
+    shop: &ShopBehindEnvoy,
+    console: &Console,
+    browser: &Browser,
+) {
+    let failure = shop.fail(charge("/payments/declined")).await;
+    let record = record_page(console, &failure.record_id);
+    let client = &browser.chromium.client;
+
+    browser.open(&record).await;
+    browser.fill(&[("#by", "Lea"), ("#note", "<i>INC-7")]).await;
+    browser.click("#release").await;
+    browser.click("#confirm").await;
+    browser.assert_shows(".notice.good", "Released").await;
+    let result = browser.address().await;
+    assert!(
+        !result.contains("Lea") && !result.contains("INC"),
+        "{result}"
+    );
+
+    client.refresh().await.unwrap();
+    browser.assert_shows(".notice.good", "Released").await;
+
+    // The way back leads to the record, where a colleague also learns what has happened.
+    client.back().await.unwrap();
+    browser
+        .assert_shows("#decided", "released by Lea: <i>INC-7")
+        .await;
+    assert_eq!(browser.count(".notice").await, 0);
+    looks::check(browser, "released-by-a-colleague").await;
+
+    // The retry runs and fails again. No address of the decision releases that new record.
+    shop.fail(failure.request.clone()).await;
+    browser.open(&result).await;
+    browser.assert_shows(".notice.good", "changed since").await;
+    browser.open(&format!("{record}/change")).await;
+    assert_eq!(browser.address().await, record);
+    assert_eq!(shop.send(&failure.request).await.status, 424);
+    assert_eq!(shop.executions(&failure.request), 2);
 }
 
 /// Fills in the form for a resolution with 201, a `location` and this body.
-async fn describe_response(browser: &Browser, by: &str, body: &str) {
+pub async fn describe_response(browser: &Browser, by: &str, body: &str) {
     let why = "INC-4711: the bank has booked it";
     let location = "location: /payments/pay_7";
     browser
