@@ -127,6 +127,9 @@ impl Explanation {
 
 fn write_key(out: &mut String, key: &Key) {
     let Key { header, syntax, .. } = key;
+    // A place in the body comes with its own preposition.
+    let header = header.strip_prefix("in ").unwrap_or(header);
+
     let text = if let Some(error) = &key.error {
         format!("{ERROR}{error}{ERROR:#} ({header})")
     } else if let Some(value) = &key.value {
