@@ -40,6 +40,7 @@ fn each_wrong_option_gets_an_error_with_a_remedy() {
         (format!("{PAYMENTS} {POSTGRES} --store-limit 1T"), "a power of 1000 or of 1024"),
         (format!("{PAYMENTS} {REDIS} --rate 0.5"), "expected a whole number of at least 1"),
         (format!("{PAYMENTS} {REDIS} --rate 0"), "expected a whole number of at least 1"),
+        (format!("{PAYMENTS} {REDIS} --rate 99999999999"), "no store sustains this rate"),
         (format!("{PAYMENTS} {POSTGRES} --store-limit 1GiB --rate 5"), "leave out one"),
         (format!("{PAYMENTS} {REDIS} --rate 100000"), "Lower --rate"),
         (format!("{PAYMENTS} {REDIS} --inline --timeout 5s"), "the timeout of its route"),

@@ -11,6 +11,7 @@ mod output_file;
 mod recipe;
 mod store_report;
 
+use std::num::IntErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -134,8 +135,13 @@ enum Mode {
 }
 
 fn parse_rate(text: &str) -> Result<u32, &'static str> {
-    let rate = text.parse::<u32>().ok().filter(|rate| *rate >= 1);
-    rate.ok_or("expected a whole number of at least 1, such as 50")
+    match text.parse::<u32>() {
+        Ok(rate) if rate >= 1 => Ok(rate),
+        Err(error) if *error.kind() == IntErrorKind::PosOverflow => Err(
+            "no store sustains this rate. Pass the number of new keys per second that you expect, such as 50",
+        ),
+        Ok(_) | Err(_) => Err("expected a whole number of at least 1, such as 50"),
+    }
 }
 
 /// The options that describe the proxy of `run`, and so don't fit a user's own Envoy.
