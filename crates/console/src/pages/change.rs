@@ -64,15 +64,7 @@ struct Preview<'a> {
 pub fn preview(console: &Console, record_id: &str, fields: &Fields) -> Page {
     let subject = match Subject::read(console, record_id) {
         Ok(subject) => subject,
-        Err(notice) => {
-            return offer_again(
-                console,
-                record_id,
-                "preview",
-                fields,
-                retry::before_any_change(notice),
-            );
-        }
+        Err(notice) => return offer_unchanged(console, record_id, "preview", fields, notice),
     };
     let plan = match Plan::from_form(&subject, fields) {
         Ok(plan) => plan,
@@ -114,15 +106,7 @@ pub fn preview(console: &Console, record_id: &str, fields: &Fields) -> Page {
 pub fn edit(console: &Console, record_id: &str, fields: &Fields) -> Page {
     let subject = match Subject::read(console, record_id) {
         Ok(subject) => subject,
-        Err(notice) => {
-            return offer_again(
-                console,
-                record_id,
-                "edit",
-                fields,
-                retry::before_any_change(notice),
-            );
-        }
+        Err(notice) => return offer_unchanged(console, record_id, "edit", fields, notice),
     };
     let notice = check_unchanged(&subject, fields)
         .err()
@@ -135,15 +119,7 @@ pub fn edit(console: &Console, record_id: &str, fields: &Fields) -> Page {
 pub fn apply(console: &Console, record_id: &str, fields: &Fields) -> Page {
     let mut subject = match Subject::read(console, record_id) {
         Ok(subject) => subject,
-        Err(notice) => {
-            return offer_again(
-                console,
-                record_id,
-                "change",
-                fields,
-                retry::before_any_change(notice),
-            );
-        }
+        Err(notice) => return offer_unchanged(console, record_id, "change", fields, notice),
     };
 
     let values = fields.entries().map(|(_, value)| value);
@@ -176,6 +152,18 @@ pub fn apply(console: &Console, record_id: &str, fields: &Fields) -> Page {
     };
     console.changes.add(&receipt_id, receipt);
     Ok(to_receipt.into_response())
+}
+
+/// Like [`offer_again`], and says that nothing has changed.
+fn offer_unchanged(
+    console: &Console,
+    record_id: &str,
+    step: &str,
+    fields: &Fields,
+    notice: Notice,
+) -> Page {
+    let notice = retry::before_any_change(notice);
+    offer_again(console, record_id, step, fields, notice)
 }
 
 /// Keeps the form of a record that can't be read, so that it can be sent to `step` again.
