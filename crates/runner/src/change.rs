@@ -322,7 +322,8 @@ mod tests {
         let rule =
             |name: &str, method: &str| json!({ "name": name, "match": { "methods": [method] } });
         let apart = |rule: &Value| with(rule, "namespace", json!("apart"));
-        let (main, twin) = (rule("pay", "POST"), rule("pay.put-delete", "PUT"));
+        let main = rule("pay", "POST");
+        let twin = rule("pay.put-delete", "PUT");
         let old = config(&[&main, &twin], None);
         let repetitions = |rules: &[&Value]| -> Vec<bool> {
             let effects = effects(&old, &config(rules, None));

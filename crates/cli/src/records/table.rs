@@ -104,7 +104,8 @@ impl Columns {
             state,
             request,
         } = cells;
-        let (key_width, rule_width) = (self.key_width, self.rule_width);
+        let key_width = self.key_width;
+        let rule_width = self.rule_width;
         let gap = if request.is_empty() {
             0
         } else {

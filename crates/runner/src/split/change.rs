@@ -175,7 +175,8 @@ fn check_bootstrap(old: &Value, new: &Value) -> Result<(), String> {
         let resources = json::field(bootstrap, "static_resources");
         json::items(resources.unwrap_or(&Value::Null), "listeners")
     };
-    let (old_listeners, new_listeners) = (listeners(old), listeners(new));
+    let old_listeners = listeners(old);
+    let new_listeners = listeners(new);
 
     let mut pairs = old_listeners.iter().zip(&new_listeners);
     if let Some((listener, _)) = pairs.find(|(old, new)| old != new) {
