@@ -24,6 +24,7 @@ mod execution;
 mod field_types;
 mod files;
 mod gateway_guard;
+mod grpc_web;
 mod harness;
 mod hidden_metrics;
 mod matcher;

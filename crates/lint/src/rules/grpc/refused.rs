@@ -2,8 +2,9 @@
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
 use idempotency_model::entries::ANY_METHOD;
-use idempotency_model::envoy::FilterPosition;
+use idempotency_model::envoy::{Cluster, FilterPosition, Route};
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -49,6 +50,55 @@ fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
     })
 }
 
+/// Finds a rule that refuses calls below a prefix such as `/grpc/`. Their paths look like any
+/// other, so the rule's path must name gRPC, or a route must look like one for calls.
+fn rule_refusing_prefixed_calls(position: FilterPosition<'_>) -> Option<&Rule> {
+    let config = position.config;
+    let names_grpc = |rule: &Rule| {
+        let beginning = rule.matcher.path.beginning();
+        beginning.to_ascii_lowercase().contains("grpc")
+    };
+    let named = RuleSet::filtered(config, |rule| refuses(rule) && names_grpc(rule));
+    let any_path = RouteMatch {
+        path: RoutePath::Regex("/.*"),
+        ..RouteMatch::default()
+    };
+    let mut found = refusing_rule(&named, &any_path);
+
+    let refusing = rules(config);
+    let takes_posts = |rule: &Rule| rule.matcher.methods.iter().any(|method| method == "POST");
+    if let Some(table) = position.manager.routes(position.manifest) {
+        route_table::walk_calls(&table.node, config, |visited| {
+            if found.is_none()
+                && is_for_prefixed_calls(position, visited.route())
+                && let (Overlap::Yes, rule) = visited.find(&refusing, takes_posts)
+            {
+                found = rule;
+            }
+        });
+    }
+
+    found
+}
+
+/// Whether a route for a part of the paths takes only gRPC, or rewrites the path for a cluster that
+/// may speak HTTP/2.
+fn is_for_prefixed_calls(position: FilterPosition<'_>, route: Route<'_>) -> bool {
+    let condition = route.condition();
+    let Some(action) = route.action() else {
+        return false;
+    };
+    if matches!(condition.prefix(), Some("" | "/")) {
+        return false;
+    }
+
+    let speaks_only_http1 =
+        |name| Cluster::named(position.manifest, name).is_some_and(Cluster::speaks_only_http1);
+    let may_speak_http2 = !action.names_all_clusters() || !action.clusters().all(speaks_only_http1);
+
+    condition.takes_only_grpc() || (action.path_rewrite().is_some() && may_speak_http2)
+}
+
 /// The rule among [`rules`] that gets calls of a route.
 pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Option<&'c Rule> {
     let calls = RouteMatch {
@@ -70,7 +120,11 @@ pub fn check(position: FilterPosition<'_>, report: &mut Report) {
         if let Some((name, code)) = TRANSLATORS
             .into_iter()
             .find(|(name, _)| entry.is_extension(name))
-            && let Some(rule) = rule_refusing_any_call(position.config)
+            && let Some(rule) = rule_refusing_any_call(position.config).or_else(|| {
+                // The transcoder gives each call the path of its method.
+                let keeps_path = code != Code::GrpcTranscoder;
+                keeps_path.then(|| rule_refusing_prefixed_calls(position))?
+            })
         {
             let message = format!(
                 "the chain has {name}, and rule {} refuses every gRPC call that it covers",
