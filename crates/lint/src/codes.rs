@@ -487,7 +487,8 @@ codes! {
     PathNormalization = "path-normalization" {
         meaning: "A rule matches a path, but `normalize_path`, `merge_slashes` or \
             `path_with_escaped_slashes_action` is not set. A client can then write the same path \
-            in several spellings. The rule covers all of them, so this finding is usually only a \
+            in several spellings. The finding appears only if another spelling may reach another \
+            route or rule. The rule covers all spellings, so the finding is usually only a \
             note. It is a warning if `/static/../payments` may be treated differently than \
             `/payments`. That is the case if its route has other settings or is not in the files, \
             if a `jwt_authn` or `rbac` filter in front decides by the path, or if a scope or a key \

@@ -32,7 +32,11 @@ const DEFAULTS: [(&str, &str); 5] = [
         "MANAGER",
         "normalize_path: true, merge_slashes: true, path_with_escaped_slashes_action: REJECT_REQUEST",
     ),
-    ("ROUTES", "routes: []"),
+    // With two routes, the spelling of a path matters.
+    (
+        "ROUTES",
+        "routes: [{ match: { prefix: /a }, route: { cluster: a } }, { match: { prefix: / }, route: { cluster: a } }]",
+    ),
     ("POLICY", "failure_policy: FAIL_RELOAD"),
     ("STOP", "allow_on_headers_stop_iteration: true"),
     ("RULE", "record_ttl: 24h"),

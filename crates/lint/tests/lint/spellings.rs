@@ -3,12 +3,15 @@
 //! The bootstrap is `envoy/minimal.yaml`, whose rule covers `/payments` in every spelling, such as
 //! `/static/../payments`. If Envoy doesn't normalize paths, such a request takes the route of
 //! `/static`. That is a warning if it can change what happens to the payment, and otherwise a note.
+//! If no spelling can reach another route or rule, there is no finding.
 
 use crate::minimal_bootstrap::MinimalBootstrap;
 
 const CODE: &str = "path-normalization";
 const JWT: &str = "jwt_authn.v3.JwtAuthentication";
 const FORWARDS: &str = "route: { cluster: payments }";
+const SLOW: &str = "route: { cluster: payments, timeout: 60s }";
+const CANARY: &str = "prefix: /, headers: [{ name: x-canary, present_match: true }]";
 /// A route that switches the filter off.
 const OFF: &str =
     "route: { cluster: payments }, metadata: { filter_metadata: { idempotency: { 'off': true } } }";
@@ -26,17 +29,9 @@ fn minimal_with(condition: &str, settings: &str) -> MinimalBootstrap {
 
 #[test]
 fn path_normalization_is_a_note_if_all_spellings_are_treated_alike() {
-    let only_get = "prefix: /static, headers: [{ name: ':method', string_match: { exact: GET } }]";
-
-    // The two routes that switch the filter off can't get a payment: one has an exact path, and the
-    // other takes only GET.
     for (condition, settings) in [
         ("prefix: /payments", FORWARDS),
         ("prefix: /static", "name: files, route: { cluster: files }"),
-        ("prefix: /old", "redirect: { path_redirect: /new }"),
-        ("prefix: /health", "direct_response: { status: 200 }"),
-        ("path: /health", OFF),
-        (only_get, OFF),
     ] {
         let severities = minimal_with(condition, settings).severities(CODE);
 
@@ -45,7 +40,46 @@ fn path_normalization_is_a_note_if_all_spellings_are_treated_alike() {
 }
 
 #[test]
-fn path_normalization_is_a_note_if_another_spelling_is_refused() {
+fn path_normalization_is_a_note_if_another_spelling_may_reach_another_rule() {
+    let other = r#""rules": [ { "name": "orders", "match": { "path": { "prefix": "/orders" } }, "scope": "shared" },"#;
+
+    let minimal = minimal_with("prefix: /", FORWARDS).configured(r#""rules": ["#, other);
+
+    assert_eq!(minimal.severities(CODE), ["note"]);
+}
+
+#[test]
+fn path_normalization_is_a_warning_if_a_script_may_choose_the_route() {
+    let script = "default_source_code: { inline_string: 'function envoy_on_request(h) h:headers():add(\"x-canary\", h:headers():get(\":path\")) end' }";
+
+    let minimal = minimal_with(CANARY, SLOW).with_first_filter("front", "lua.v3.Lua", script);
+
+    assert_eq!(minimal.severities(CODE), ["warning"]);
+}
+
+#[test]
+fn path_normalization_is_quiet_if_no_spelling_reaches_another_route() {
+    let only_get = "prefix: /static, headers: [{ name: ':method', string_match: { exact: GET } }]";
+
+    // The two routes that switch the filter off can't get a payment: one has an exact path, and the
+    // other takes only GET.
+    for (condition, settings) in [
+        ("prefix: /", FORWARDS),
+        (CANARY, SLOW),
+        ("prefix: /, grpc: {}", SLOW),
+        ("prefix: /old", "redirect: { path_redirect: /new }"),
+        ("prefix: /health", "direct_response: { status: 200 }"),
+        ("path: /health", OFF),
+        (only_get, OFF),
+    ] {
+        let severities = minimal_with(condition, settings).severities(CODE);
+
+        assert_eq!(severities, [""; 0], "{condition}: {settings}");
+    }
+}
+
+#[test]
+fn path_normalization_is_quiet_if_another_spelling_is_refused() {
     // These routes replace the bootstrap's.
     let routes = format!(
         "[{{ match: {{ prefix: /payments }}, {FORWARDS} }}, {{ match: {{ prefix: / }}, direct_response: {{ status: 404 }} }}]"
@@ -54,7 +88,7 @@ fn path_normalization_is_a_note_if_another_spelling_is_refused() {
     let minimal =
         minimal_with("prefix: /", FORWARDS).set("/route_config/virtual_hosts/0", "routes", &routes);
 
-    assert_eq!(minimal.severities(CODE), ["note"]);
+    assert_eq!(minimal.severities(CODE), [""; 0]);
 }
 
 #[test]
@@ -65,6 +99,10 @@ fn path_normalization_is_a_warning_if_another_spelling_may_be_treated_differentl
 
     for (condition, settings) in [
         ("prefix: /static", OFF),
+        (
+            "prefix: /, headers: [{ name: ':path', string_match: { prefix: /static } }]",
+            SLOW,
+        ),
         ("prefix: /static", &disabling("idempotency")),
         ("prefix: /static", &disabling("authentication")),
         (

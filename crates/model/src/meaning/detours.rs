@@ -30,54 +30,113 @@ const INDIFFERENT: [&str; 9] = [
     "tracing",
 ];
 
+/// Where another spelling of a covered path can lead. The variants rise in harm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Detours {
+    /// To the same route and rule, or to a refusal.
+    Impossible,
+    /// To another rule, or to another route that treats the request alike.
+    Harmless,
+    /// To another treatment, or the files don't show where.
+    Risky,
+}
+
 /// How the routes of one virtual host treat requests, each way as a text.
 #[derive(Default)]
 struct Treatments {
     usual: BTreeSet<String>,
     on_detours: BTreeSet<String>,
     has_unprotected_detour: bool,
+    /// What those routes ask of the path.
+    path_conditions: BTreeSet<String>,
 }
 
 impl Treatments {
-    fn differ(&self) -> bool {
-        let can_compare = !self.usual.is_empty() && !self.on_detours.is_empty();
-        let count = self.usual.union(&self.on_detours).count();
+    /// With `may_reroute`, a filter in front may choose among the routes by the path.
+    fn detours(&self, may_reroute: bool) -> Detours {
+        if self.has_unprotected_detour {
+            return Detours::Risky;
+        }
+        if self.on_detours.is_empty() {
+            return Detours::Impossible;
+        }
+        if self.usual.is_empty() {
+            return Detours::Harmless;
+        }
 
-        self.has_unprotected_detour || (can_compare && count > 1)
+        let differ = self.usual.union(&self.on_detours).count() > 1;
+        let path_chooses = self.path_conditions.len() > 1;
+        if differ && (path_chooses || may_reroute) {
+            Detours::Risky
+        } else if path_chooses {
+            Detours::Harmless
+        } else {
+            Detours::Impossible
+        }
     }
 }
 
-/// Whether the files show that each spelling of a covered path is treated alike.
-pub fn are_detours_harmless(position: FilterPosition<'_>) -> bool {
-    let Some(table) = position.manager.routes(position.manifest) else {
-        return false;
-    };
-    let table = RouteTable::from(&table.node);
-    if !table.lists_all_routes() || position.in_front().into_iter().any(admits_by_path) {
-        return false;
-    }
-    if position.config.active_rules().any(finds_record_by_path) {
-        return false;
-    }
-
-    let rules = RuleSet::new(position.config);
-    let mut hosts: BTreeMap<usize, Treatments> = BTreeMap::new();
-    route_table::walk(table, position.config, |visited| {
-        let treatments = hosts.entry(visited.host_index()).or_default();
-
-        // A last route that refuses all the rest is not meant for payments.
-        let route = visited.route();
-        let refuses_rest = route.action().is_none() && route.condition().takes_every_path();
-        if !refuses_rest && visited.overlap(&rules) != Overlap::No {
-            treatments.usual.insert(treatment(position, visited));
+impl Detours {
+    pub fn find(position: FilterPosition<'_>) -> Self {
+        let Some(table) = position.manager.routes(position.manifest) else {
+            return Self::Risky;
+        };
+        let table = RouteTable::from(&table.node);
+        if !table.lists_all_routes() || position.in_front().into_iter().any(admits_by_path) {
+            return Self::Risky;
         }
-        if forwards_detours(visited, position.config) {
-            treatments.on_detours.insert(treatment(position, visited));
-            treatments.has_unprotected_detour |= route.is_off() || !visited.runs(position.entry());
+        if position.config.active_rules().any(finds_record_by_path) {
+            return Self::Risky;
         }
-    });
 
-    !hosts.values().any(Treatments::differ)
+        let rules = RuleSet::new(position.config);
+        let mut hosts: BTreeMap<usize, Treatments> = BTreeMap::new();
+        route_table::walk(table, position.config, |visited| {
+            let treatments = hosts.entry(visited.host_index()).or_default();
+
+            // A last route that refuses all the rest is not meant for payments.
+            let route = visited.route();
+            let refuses_rest = route.action().is_none() && route.condition().takes_every_path();
+            if !refuses_rest && visited.overlap(&rules) != Overlap::No {
+                treatments.usual.insert(treatment(position, visited));
+                treatments.path_conditions.insert(path_condition(route));
+            }
+            if forwards_detours(visited, position.config) {
+                treatments.on_detours.insert(treatment(position, visited));
+                treatments.path_conditions.insert(path_condition(route));
+                treatments.has_unprotected_detour |=
+                    route.is_off() || !visited.runs(position.entry());
+            }
+        });
+
+        let may_reroute = !position.manager.early_mutations().is_empty()
+            || position
+                .in_front()
+                .into_iter()
+                .any(|filter| !filter.is_generated() && filter.may_reroute());
+        let among_rules = if position.config.rules.len() > 1 {
+            Self::Harmless
+        } else {
+            Self::Impossible
+        };
+
+        hosts
+            .values()
+            .map(|treatments| treatments.detours(may_reroute))
+            .fold(among_rules, Self::max)
+    }
+}
+
+/// Describes all that a route asks of the path.
+fn path_condition(route: Route<'_>) -> String {
+    let condition = route.condition();
+    let tests_header = condition.headers().any(|header| header.name() == ":path");
+
+    if tests_header {
+        condition.to_json().to_string()
+    } else {
+        condition.path_as_json().to_string()
+    }
 }
 
 /// Whether the path, as it is written, is a part of the rule's scope or key.

@@ -37,7 +37,7 @@ mod texts;
 use idempotency_manifest::Manifest;
 
 pub use self::chart::chart_lists;
-pub use self::detours::are_detours_harmless;
+pub use self::detours::Detours;
 pub use self::difference::{Difference, Verdict};
 pub use self::effects::{Area, Change, Effects};
 pub use self::gap::Gap;

@@ -7,7 +7,7 @@ use idempotency_model::envoy::{
 };
 use idempotency_model::gateway::EnvoyPatchPolicy;
 use idempotency_model::kubernetes::resources;
-use idempotency_model::meaning::are_detours_harmless;
+use idempotency_model::meaning::Detours;
 
 use super::buffers;
 use crate::codes::Code;
@@ -81,19 +81,23 @@ fn check_path_normalization(
     let at = (manager.path(), first.span);
     let advice = with_lines(NORMALIZE, &assignments);
 
-    if position.is_some_and(are_detours_harmless) {
-        let message = format!(
-            "{unset}, so a client can write the same path in several spellings, such as /payments \
+    match position.map_or(Detours::Risky, Detours::find) {
+        Detours::Impossible => {}
+        Detours::Harmless => {
+            let message = format!(
+                "{unset}, so a client can write the same path in several spellings, such as /payments \
              and /static/../payments. Your rules cover all spellings, and your routes treat them \
              alike"
-        );
-        report.note(Code::PathNormalization, at, message, advice);
-    } else {
-        let message = format!(
-            "{unset}, so a client can write the same path in several spellings, such as /payments \
+            );
+            report.note(Code::PathNormalization, at, message, advice);
+        }
+        Detours::Risky => {
+            let message = format!(
+                "{unset}, so a client can write the same path in several spellings, such as /payments \
              and /static/../payments. A request can then reach a different route than you intended"
-        );
-        report.warn(Code::PathNormalization, at, message, advice);
+            );
+            report.warn(Code::PathNormalization, at, message, advice);
+        }
     }
 }
 
