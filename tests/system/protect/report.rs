@@ -165,3 +165,70 @@ fn json_says_what_was_written_or_why_not() {
     assert_eq!(refused["findings"][0]["code"], "changed-coverage");
     assert!(refused["error"].is_string() && refused.get("output").is_none());
 }
+
+/// Five listeners, each with its own cluster and two covered routes.
+fn five_listeners() -> Folder {
+    let manager = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
+    let names = ["a", "b", "c", "d", "e"];
+    let mut listeners = Vec::new();
+    let mut clusters = Vec::new();
+    for (port, name) in (10_001..).zip(names) {
+        let routes = ["/payments/cards", "/"]
+            .map(|prefix| json!({"match": {"prefix": prefix}, "route": {"cluster": name}}));
+        listeners.push(json!({
+            "name": name,
+            "address": {"socket_address": {"address": "127.0.0.1", "port_value": port}},
+            "filter_chains": [{"filters": [{"name": "manager", "typed_config": {
+                "@type": manager,
+                "stat_prefix": name,
+                "route_config": {"virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]},
+                "http_filters": [{"name": "envoy.filters.http.router"}],
+            }}]}],
+        }));
+        clusters.push(
+            json!({"name": name, "load_assignment": {"cluster_name": name, "endpoints": []}}),
+        );
+    }
+
+    let folder = Folder::new(&[REDIS, &format!("listeners: {}", json!(names))]);
+    let bootstrap = json!({"static_resources": {"listeners": listeners, "clusters": clusters}});
+    folder.0.put("envoy.yaml", &format!("{bootstrap:#}"));
+    folder
+}
+
+#[test]
+fn equal_messages_are_grouped_in_text_but_not_in_json() {
+    let folder = five_listeners();
+    let detached = "a detached request keeps running";
+
+    let first = folder
+        .protect_offline()
+        .expect(0, "\n  the same applies to 9 more places, such as line ")
+        .expect(
+            0,
+            "\n  the same applies to 4 more places, such as b, c, d\n",
+        );
+    assert_eq!(first.err.matches(detached).count(), 1, "{first:?}");
+
+    folder.edit(
+        "idempotency.yaml",
+        "scope: shared",
+        "scope: [{ header: x-account-id }]",
+    );
+    let refused = folder
+        .protect_offline()
+        .expect(exit::FINDINGS, "the same applies to 4 more places\n");
+    assert_eq!(
+        refused.err.matches("[changed-scope]").count(),
+        1,
+        "{refused:?}"
+    );
+
+    let report = folder
+        .run("protect --offline --json")
+        .expect(exit::FINDINGS, "")
+        .json();
+    let count = |list: &str, text: &str| report[list].to_string().matches(text).count();
+    assert_eq!(count("changes", detached), 10);
+    assert_eq!(count("findings", "\"changed-scope\""), 5);
+}

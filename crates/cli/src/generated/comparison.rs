@@ -7,6 +7,7 @@ use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_file, is
 use idempotency_manifest::{File, InputError, Span};
 use serde_json::{Map, Value, json};
 
+use super::repeats;
 use super::text::{has_content, is_same_place};
 use crate::acceptance::{self, Acceptance};
 use crate::exit::{Exit, Failure};
@@ -184,11 +185,15 @@ impl Comparison {
             return;
         }
 
-        for finding in &self.findings {
-            if finding.severity == Severity::Error {
-                output.print_error(&error_line(finding.describe()));
+        // Each listener has its own finding about a rule, with the same text.
+        let findings = Vec::from_iter(&self.findings);
+        let is_error = |finding: &Finding| finding.severity == Severity::Error;
+        for group in repeats::group(&findings, |finding| (is_error(finding), finding.describe())) {
+            let text = group.first.describe() + &group.describe_others(|_| None);
+            if is_error(group.first) {
+                output.print_error(&error_line(text));
             } else {
-                output.warn(&finding.describe());
+                output.warn(&text);
             }
         }
     }

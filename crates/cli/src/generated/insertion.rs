@@ -3,6 +3,7 @@
 use idempotency_insert::{Diagnostic, Error, Inserted, Insertion};
 use idempotency_manifest::File;
 
+use super::repeats;
 use crate::exit::Failure;
 use crate::output::Output;
 
@@ -25,14 +26,31 @@ pub fn failure(error: Error, name: &str) -> Failure {
     }
 }
 
-/// Says how the result differs. The line is one of the user's `file`, which stays as it is.
-pub fn print_change(change: &Diagnostic, file: &str, output: &Output) {
-    let message = &change.message;
+/// Says how the result differs. Each line is one of the user's `file`, which stays as it is.
+pub fn print_changes(changes: &[&Diagnostic], file: &str, output: &Output) {
+    for group in repeats::group(changes, |change| split_name(change).1) {
+        let message = &group.first.message;
+        let comparison = match group.first.line {
+            Some(line) => format!(" (compare line {line} of {file})"),
+            None => String::new(),
+        };
+        let others = group.describe_others(place);
 
-    output.print_error(&match change.line {
-        Some(line) => format!("in the result: {message} (compare line {line} of {file})"),
-        None => format!("in the result: {message}"),
-    });
+        output.print_error(&format!("in the result: {message}{comparison}{others}"));
+    }
+}
+
+/// Splits a message such as `shop gets a circuit breaker` into the name and what happens to it.
+fn split_name(change: &Diagnostic) -> (Option<&str>, &str) {
+    match change.message.split_once(' ') {
+        Some((name, rest)) if rest.starts_with("gets ") => (Some(name), rest),
+        Some(_) | None => (None, &change.message),
+    }
+}
+
+fn place(change: &Diagnostic) -> Option<String> {
+    let name = split_name(change).0.map(str::to_owned);
+    name.or_else(|| change.line.map(|line| format!("line {line}")))
 }
 
 pub fn print_warnings(warnings: &[Diagnostic], file: &str, output: &Output) {

@@ -10,5 +10,6 @@ pub mod comparison;
 pub mod insertion;
 pub mod link;
 pub mod protected;
+mod repeats;
 pub mod store;
 pub mod text;

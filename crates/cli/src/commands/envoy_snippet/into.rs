@@ -9,7 +9,7 @@ use serde_json::{Map, json};
 use super::args::Args;
 use super::destination::Delivery;
 use crate::exit::{Exit, Failure};
-use crate::generated::insertion::{insert, print_change, print_warnings};
+use crate::generated::insertion::{insert, print_changes, print_warnings};
 use crate::output::Output;
 
 /// Prints the bootstrap at `path` with the filter inserted. Without `--json`, the changes and
@@ -35,9 +35,7 @@ pub fn print(
     delivery.send(report, output)?;
 
     if !output.json {
-        for change in &changes {
-            print_change(change, &file.name, output);
-        }
+        print_changes(&Vec::from_iter(&changes), &file.name, output);
         print_warnings(&warnings, &file.name, output);
     }
     Ok(delivery.finish(output))

@@ -14,7 +14,7 @@ use super::steps::Steps;
 use crate::capacity;
 use crate::exit::{Exit, Failure};
 use crate::generated::comparison::Comparison;
-use crate::generated::insertion::{print_change, print_warnings};
+use crate::generated::insertion::{print_changes, print_warnings};
 use crate::output::Output;
 use crate::protection::files::Files;
 use crate::protection::reported;
@@ -96,9 +96,7 @@ impl Report<'_> {
             Some(_) | None => all.iter().collect(),
         };
 
-        for change in &shown {
-            print_change(change, &self.files.bootstrap.name, output);
-        }
+        print_changes(&shown, &self.files.bootstrap.name, output);
         if shown.len() < all.len() {
             output.print_error(&format!(
                 "note: differences from {} that an earlier run reported are not shown again ({} in all). To see them, \
