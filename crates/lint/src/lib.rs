@@ -234,6 +234,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
     }
 
     let mut loaded = Vec::new();
+    let mut safe_matchers = matcher::SafeMatchers::default();
     for filter in &manifest.filters {
         let Some(config) = loader::load(filter, completed, &mut report) else {
             report.add_unchecked("all around a configuration with errors");
@@ -248,7 +249,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
         host_settings::check(manifest, filter, &config, &mut report);
         order::check(manifest, filter, &config, &mut report);
         disabled::check(manifest, filter, &config, &mut report);
-        matcher::check(filter, &config, &mut report);
+        matcher::check(filter, &config, &mut safe_matchers, &mut report);
         skipped_routes::check(manifest, filter, &config, &mut report);
         routes::check(manifest, filter, &config, &mut report);
         reroute::check(manifest, filter, &config, &mut report);

@@ -19,11 +19,11 @@ fn skip() -> Value {
 }
 
 /// A predicate on the header with this name.
-fn when(name: &str, condition: Value) -> Value {
+pub fn when(name: &str, condition: Value) -> Value {
     json!({"single_predicate": {"input": header(name), "value_match": condition}})
 }
 
-fn skip_if(predicate: Value) -> Value {
+pub fn skip_if(predicate: Value) -> Value {
     json!({"matcher_list": {"matchers": [{"predicate": predicate, "on_match": skip()}]}})
 }
 
@@ -67,7 +67,7 @@ fn not(predicate: Value) -> Value {
     json!({"not_matcher": predicate})
 }
 
-fn both(one: Value, two: Value) -> Value {
+pub fn both(one: Value, two: Value) -> Value {
     json!({"and_matcher": {"predicate": [one, two]}})
 }
 

@@ -4,7 +4,7 @@
 //! uncounted. This check runs the automata of the rule and of the matcher in lockstep over all
 //! paths.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Filter, Span};
@@ -12,6 +12,7 @@ use idempotency_model::automaton::{Automaton, TooComplex};
 use idempotency_model::envoy::{ConditionId, Matcher, OnMatch, Predicate, PredicateKind};
 use idempotency_model::paths::search::{MAX_STATES, rule_pattern};
 use regex_automata::util::primitives::StateID;
+use serde_json::json;
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -23,14 +24,25 @@ const OTHER_SPELLINGS: &str = r".*([%;\\\x80-\xff]|/[/.]).*";
 /// Each condition on the path takes an automaton.
 const MAX_CONDITIONS: usize = 1_000;
 
+/// The matchers that are known to skip no covered request, each as a text with its rules. Many
+/// listeners have the same, and a search is slow.
+#[derive(Default)]
+pub struct SafeMatchers(HashSet<String>);
+
 /// Reports each active rule with a request that the filter's matcher may skip.
-pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
+pub fn check(filter: &Filter, config: &Config, safe: &mut SafeMatchers, report: &mut Report) {
     let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
         return;
     };
 
+    let inputs = search_inputs(matcher, config);
+    if safe.0.contains(&inputs) {
+        return;
+    }
+
     let at = (filter.path.as_str(), matcher.span());
     let mut search = Search::new(matcher);
+    let mut is_safe = true;
 
     for rule in config.active_rules() {
         let name = &rule.name;
@@ -52,7 +64,22 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
             }
         };
         report.error(Code::MatcherSkips, at, message, ADVICE);
+        is_safe = false;
     }
+
+    if is_safe {
+        safe.0.insert(inputs);
+    }
+}
+
+/// Describes all that [`Search::skipped_request`] reads of the matcher and the active rules.
+fn search_inputs(matcher: Matcher<'_>, config: &Config) -> String {
+    let rules: Vec<_> = config
+        .active_rules()
+        .map(|rule| json!([rule.matcher.methods, rule_pattern(&rule.matcher.path)]))
+        .collect();
+
+    json!([matcher.node().to_json(), rules]).to_string()
 }
 
 /// Whether the matcher skips a POST on some path.

@@ -1,4 +1,4 @@
-//! The comparison's work grows in proportion to the rules.
+//! The comparison's work grows in proportion to the rules, and that of the checks to the listeners.
 //!
 //! Work is counted in allocations, which don't depend on the machine's load. That misses a loop
 //! which allocates nothing.
@@ -6,12 +6,13 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use idempotency_lint::{ChangeComments, compare_file};
+use idempotency_lint::{ChangeComments, Code, compare_file, findings};
 use idempotency_manifest::File;
 use serde_json::{Value, json};
 
 use super::listeners::{bootstrap_with_rules, lua, route, routes, sets};
 use crate::Scratch;
+use crate::matcher::{both, skip_if, when};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -95,5 +96,69 @@ fn four_times_the_rules_take_four_times_the_work() {
 
         // Linear work grows 4 times, and quadratic work 16 times. The bound is 9/2, or 4.5 times.
         assert!(2 * many < 9 * few);
+    }
+}
+
+/// A listener whose rule covers `method`, with a matcher that skips some paths for `skipped`.
+fn listener(method: &str, skipped: &str) -> Value {
+    let rule = json!({ "name": "a", "scope": "shared", "match": { "methods": [method] } });
+    let mut bootstrap = bootstrap_with_rules(&[rule], &[], &json!({}));
+    let mut listener = bootstrap["static_resources"]["listeners"][0].take();
+
+    let paths = json!({ "safe_regex": { "regex": "/[a-z]{1,50}/[0-9]{1,50}" } });
+    let matcher = skip_if(both(
+        when(":method", json!({ "exact": skipped })),
+        when(":path", paths),
+    ));
+    let filter = &mut listener["filter_chains"][0]["filters"][0]["typed_config"]["http_filters"][0];
+    *filter = json!({ "name": "idempotency", "typed_config": {
+        "@type": "type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcher",
+        "xds_matcher": matcher, "extension_config": filter.take(),
+    }});
+    listener
+}
+
+/// Returns the allocations of checking these listeners, and how many skip a covered request.
+fn check_listeners(mut listeners: Vec<Value>) -> (usize, usize) {
+    for (number, listener) in listeners.iter_mut().enumerate() {
+        listener["name"] = json!(format!("l{number}"));
+    }
+    let bootstrap = json!({ "static_resources": { "listeners": listeners } });
+    let file = File {
+        name: "envoy.json".to_owned(),
+        bytes: bootstrap.to_string().into_bytes(),
+    };
+
+    let before = ALLOCATIONS.get();
+    let mut found = findings(file).unwrap();
+    let allocations = ALLOCATIONS.get() - before;
+
+    found.retain(|finding| finding.code == Code::MatcherSkips);
+    (allocations, found.len())
+}
+
+#[test]
+fn four_times_the_listeners_take_four_times_the_work() {
+    let (few, _) = check_listeners(vec![listener("POST", "GET"); 25]);
+    let (many, _) = check_listeners(vec![listener("POST", "GET"); 100]);
+
+    assert!(2 * many < 9 * few, "{few}, then {many}");
+}
+
+#[test]
+fn a_safe_matcher_is_searched_once_and_hides_no_other() {
+    let safe = listener("POST", "PUT");
+    let different = (0..10).map(|number| listener("POST", &format!("PU{number}")));
+
+    let (of_equal, _) = check_listeners(vec![safe.clone(); 10]);
+    let (of_different, _) = check_listeners(different.collect());
+    assert!(
+        3 * of_equal < 2 * of_different,
+        "{of_equal} and {of_different}"
+    );
+
+    // One has another rule, and one another matcher.
+    for skipping in [listener("PUT", "PUT"), listener("POST", "POST")] {
+        assert_eq!(check_listeners(vec![safe.clone(), skipping]).1, 1);
     }
 }
