@@ -125,12 +125,21 @@ impl File {
     /// Finds the plugin configuration in this file, without validating it. `filter` selects one by
     /// name if there are several. Of one filter's copies in several listeners, it takes the first.
     pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
+        self.plugin_in(self.manifest()?, filter)
+    }
+
+    /// Like [`Self::plugin`], for a caller that has this file's manifest already.
+    pub fn plugin_in(
+        &self,
+        manifest: Manifest,
+        filter: Option<&str>,
+    ) -> Result<Plugin, InputError> {
         let Manifest {
             kind,
             mut filters,
             readers,
             ..
-        } = self.manifest()?;
+        } = manifest;
         let is_selected = |instance: &Filter| filter.is_none_or(|name| name == instance.name);
 
         let mut all_names: Vec<String> = filters.iter().map(|found| found.name.clone()).collect();

@@ -158,15 +158,18 @@ impl Last {
             ))
         };
         let file = File::read(path).map_err(unusable)?;
-        let plugin = file.plugin(None).map_err(unusable)?;
+        let manifest = file.manifest().map_err(unusable)?;
+        let admin_address = manifest.admin_address.clone();
+        let notes = Notes::read(&file, &manifest);
+
+        let plugin = file.plugin_in(manifest, None).map_err(unusable)?;
         if plugin.is_bare {
             let why = format!("{} is not an Envoy configuration", file.name);
             return Err(unusable(InputError(why)));
         }
         let Loaded { json, config } = Loaded::deployed(&file, &plugin).map_err(unusable)?;
 
-        let manifest = file.manifest()?;
-        let notes = Notes::read(&file, &manifest)?;
+        let notes = notes?;
         if let Some(shared) = SharedOutput::find(settings, &file, notes.as_ref()) {
             return Err(shared.refusal());
         }
@@ -179,7 +182,7 @@ impl Last {
             file,
             store,
             store_findings,
-            admin_address: manifest.admin_address,
+            admin_address,
             config,
             json,
         }))

@@ -8,8 +8,6 @@ use idempotency_options::EnvoySection;
 use super::files::Last;
 
 pub struct Known {
-    /// Each with its message, since an edit moves lines and paths.
-    of_file: Vec<(Code, String)>,
     /// The codes of the store's findings. `None` if the last output uses this store, and has noted
     /// nothing about it.
     pub of_store: Option<Vec<String>>,
@@ -18,17 +16,11 @@ pub struct Known {
 impl Known {
     pub fn from_last_output(last: Option<&Last>, section: &EnvoySection) -> Self {
         let mut known = Self {
-            of_file: Vec::new(),
             of_store: Some(Vec::new()),
         };
         let Some(last) = last else {
             return known;
         };
-
-        let mut found = findings(last.file.clone()).unwrap_or_default();
-        found.extend(discovered_listeners(&last.file));
-        found.retain(|finding| finding.needs_acceptance);
-        known.of_file = found.iter().map(identity).collect();
 
         // Only the comparison can tell the store of a file without notes, and it refuses another.
         let has_same_store = match &last.store {
@@ -42,11 +34,21 @@ impl Known {
     }
 
     /// Returns those findings about the new output and its store that the last output lacked.
-    pub fn new_findings(&self, of_file: &[Finding], of_store: &[Finding]) -> Vec<Finding> {
+    pub fn new_findings(
+        &self,
+        last: Option<&Last>,
+        of_file: &[Finding],
+        of_store: &[Finding],
+    ) -> Vec<Finding> {
         let mut new = Vec::new();
 
+        // Checking the last output takes as long as checking the new one, and is rarely needed.
+        let mut unmatched = match last {
+            Some(last) if !of_file.is_empty() => findings_to_accept(last),
+            Some(_) | None => Vec::new(),
+        };
+
         // Each known finding stands for one, so that a further listener with the same flaw counts.
-        let mut unmatched = self.of_file.clone();
         for finding in of_file {
             match unmatched
                 .iter()
@@ -65,6 +67,14 @@ impl Known {
     }
 }
 
+fn findings_to_accept(last: &Last) -> Vec<(Code, String)> {
+    let mut found = findings(last.file.clone()).unwrap_or_default();
+    found.extend(discovered_listeners(&last.file));
+    found.retain(|finding| finding.needs_acceptance);
+    found.iter().map(identity).collect()
+}
+
+/// The code with the message, since an edit moves lines and paths.
 fn identity(finding: &Finding) -> (Code, String) {
     (finding.code, finding.single_message())
 }

@@ -108,9 +108,11 @@ impl<'a> Inputs<'a> {
 
         // Switching the filter off must always work.
         if !comparison.has_error() && self.completed.config.active_rules().next().is_some() {
-            let new = self
-                .known
-                .new_findings(&inserted.unaccepted, &store_findings);
+            let new = self.known.new_findings(
+                self.files.last.as_ref(),
+                &inserted.unaccepted,
+                &store_findings,
+            );
             comparison.demand_acceptance(new, &acceptance, &settings.name);
         }
         store_findings

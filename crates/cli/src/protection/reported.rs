@@ -2,6 +2,8 @@
 //! only the new ones. The output's heading has a short digest of each. A JSON output has no
 //! heading, so all its differences are printed each time.
 
+use std::collections::HashMap;
+
 use idempotency_insert::Diagnostic;
 use idempotency_manifest::File;
 
@@ -23,15 +25,12 @@ pub fn new_changes<'c>(changes: &'c [Diagnostic], last: &File) -> Vec<&'c Diagno
     let digests = line
         .strip_prefix("# ")
         .and_then(|line| line.strip_prefix(LABEL));
-    let reported: Vec<&str> = digests.unwrap_or_default().split_whitespace().collect();
+    let reported = count_each(digests.unwrap_or_default().split_whitespace());
     let current: Vec<String> = changes.iter().map(digest).collect();
 
     // If one more place has the same change, nothing tells which is the new one.
-    let is_new = |digest: &String| {
-        let before = reported.iter().filter(|other| *other == digest).count();
-        let now = current.iter().filter(|other| *other == digest).count();
-        now > before
-    };
+    let counts = count_each(current.iter().map(String::as_str));
+    let is_new = |digest: &str| counts.get(digest) > reported.get(digest);
 
     changes
         .iter()
@@ -39,6 +38,14 @@ pub fn new_changes<'c>(changes: &'c [Diagnostic], last: &File) -> Vec<&'c Diagno
         .filter(|(_, digest)| is_new(digest))
         .map(|(change, _)| change)
         .collect()
+}
+
+fn count_each<'d>(digests: impl Iterator<Item = &'d str>) -> HashMap<&'d str, usize> {
+    let mut counts = HashMap::new();
+    for digest in digests {
+        *counts.entry(digest).or_default() += 1;
+    }
+    counts
 }
 
 /// The line doesn't count, because any edit above it changes it.
