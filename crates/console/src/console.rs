@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use idempotency::config::Config;
 use idempotency_records::audit::WriteAudit;
-use idempotency_records::store::{Kind, Store};
+use idempotency_records::store::{Kind, MAX_ROUNDS, Store};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::decisions::Decisions;
@@ -19,8 +19,6 @@ pub const TRACE_ID: &str = "{trace_id}";
 const MAX_CHANGE_RECEIPTS: usize = 1_000;
 /// Each may have a thousand rows.
 const MAX_BATCH_RECEIPTS: usize = 20;
-/// How often a change tries to get the lock of SQLite, and waits for it.
-const SQLITE_TRIES: u32 = 8;
 
 /// Returns the filter's configuration as it is now, or a message for the operator.
 pub type LoadConfig = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
@@ -86,7 +84,7 @@ impl Console {
         if let Store::Database { timeout, .. } = &mut store
             && self.store.kind() == Kind::Sqlite
         {
-            *timeout /= SQLITE_TRIES;
+            *timeout /= MAX_ROUNDS;
         }
         store
     }

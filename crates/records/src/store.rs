@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use idempotency_sql_store::MAX_ROUNDS;
 use idempotency_sql_store::{self as sql, Location};
 
 pub use crate::connection::{Load, Records};

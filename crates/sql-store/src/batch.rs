@@ -21,7 +21,7 @@ use crate::uploads::Uploads;
 
 /// How often a request is decided, if others keep changing its row. A record has a few writes in
 /// all, so each loss is progress.
-const MAX_ROUNDS: usize = 8;
+pub const MAX_ROUNDS: u32 = 8;
 /// The longest time between the read of a row and its write, whatever the request's deadline.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 

@@ -31,7 +31,7 @@ mod uploads;
 mod wire;
 
 pub use self::backend::{Backend, Listed, NEW_STORE_RISK, Page, Row, Swap, Wanted};
-pub use self::batch::{Batches, Job, execute};
+pub use self::batch::{Batches, Job, MAX_ROUNDS, execute};
 pub use self::engine::{Engine, OnOutcome, Outcome, Reopen};
 pub use self::error::{Error, ErrorKind};
 pub use self::forgotten::note_forgotten;
