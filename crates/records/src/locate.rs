@@ -87,9 +87,26 @@ pub fn is_foreign(found: &Found, rules: &[Rc<Rule>]) -> bool {
     let prefix = name
         .get(..name.len().saturating_sub(RECORD_ID_LEN))
         .unwrap_or_default();
-    !rules
-        .iter()
-        .any(|rule| store_keys(rule, prefix, key, &labels.texts("caller")).contains(name))
+    let caller = labels.texts("caller");
+
+    // Hashing for each of many rules would take longer than reading the record.
+    let own_rule = rules.iter().find(|rule| rule.name == found.rule);
+    let one_of_each_kind = rules
+        .chunk_by(|a, b| make_same_store_keys(a, b))
+        .filter_map(<[_]>::first);
+    !own_rule
+        .into_iter()
+        .chain(one_of_each_kind)
+        .any(|rule| store_keys(rule, prefix, key, &caller).contains(name))
+}
+
+/// Whether two rules agree in all that [`store_keys`] reads.
+fn make_same_store_keys(a: &Rule, b: &Rule) -> bool {
+    a.namespace == b.namespace
+        && a.mode == b.mode
+        && a.key == b.key
+        && a.scope == b.scope
+        && a.max_scope_length == b.max_scope_length
 }
 
 /// The parts of a rule's scope that a request provides.
