@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::kind::Kind;
-use crate::record::Found;
 pub use crate::record::RECORD_ID_LEN;
+use crate::record::{Found, State};
 
 /// What the `instance` of a refusal has in front of the record's ID.
 pub const INSTANCE: &str = "urn:envoy-idempotency:records/";
@@ -23,10 +23,35 @@ pub struct Selection<'a> {
     pub only_open: bool,
 }
 
+/// The completed records that a step must read. It may read others too. Nearly all records are
+/// completed, and Redis has no index that would leave them out.
+#[derive(Clone, Copy)]
+pub enum Completed<'a> {
+    All,
+    None,
+    /// Those that the function accepts. It is asked at most once about a record, and the step
+    /// doesn't return a record that it has turned down.
+    Matching(&'a dyn Fn(&Outline<'_>) -> bool),
+}
+
+/// What is cheap to read of a completed record. Damage to its other fields goes unnoticed.
+pub struct Outline<'a> {
+    pub name: &'a str,
+    /// `Completed`, or `Shadow`.
+    pub state: State,
+    pub created_ms: u64,
+    pub age: Duration,
+    pub rule: &'a str,
+    pub trace: &'a str,
+    pub request: &'a str,
+}
+
 /// What one step has found.
 #[derive(Default)]
 pub struct Read {
     pub found: Vec<Found>,
+    /// Completed records that were not needed.
+    pub skipped: usize,
     /// Keys that had moved to another server.
     pub moved: usize,
 }
@@ -47,11 +72,30 @@ pub trait Scan {
     fn progress(&self) -> (u64, u64);
 
     /// Reads the wanted ones of the next records, without their responses.
-    fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error>;
+    fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error> {
+        self.step_with(is_wanted, Completed::All)
+    }
+
+    /// Like `step`, but may skip the completed records that are not needed.
+    fn step_with(
+        &mut self,
+        is_wanted: &mut dyn FnMut(&str) -> bool,
+        completed: Completed<'_>,
+    ) -> Result<Read, Error>;
 
     /// Returns for how long the steps since the last call have kept the server from its other
     /// clients.
     fn take_busy_time(&mut self) -> Duration;
+}
+
+impl Outline<'_> {
+    /// Whether `text`, which is in lower case, contains the record's request ID or trace ID. A
+    /// completed record has no labels, so no other text can find it.
+    pub fn is_mentioned_in(&self, text: &str) -> bool {
+        [self.request, self.trace].into_iter().any(|id| {
+            (1..=text.len()).contains(&id.len()) && text.contains(&id.to_ascii_lowercase())
+        })
+    }
 }
 
 impl<'a> Selection<'a> {

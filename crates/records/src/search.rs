@@ -135,6 +135,12 @@ impl Search {
         !self.has_exact_keys
     }
 
+    /// The clues as they were typed, in lower case, for [`crate::scan::Outline::is_mentioned_in`].
+    pub fn lowercase_text(&self) -> String {
+        let texts = self.clues.iter().map(Clue::text);
+        texts.collect::<Vec<_>>().join(" ").to_ascii_lowercase()
+    }
+
     /// Examines one record, and returns whether it fits all clues. A record that can't be judged is
     /// counted for `blind_spots`. Call `seal::reveal_labels` on it first.
     pub fn take(&mut self, found: &Found) -> bool {
@@ -273,11 +279,7 @@ impl Readings {
     fn new(clue: &Clue) -> Self {
         let mut words = Vec::new();
         if clue.value().contains(' ') {
-            let text = match clue.name() {
-                Some(name) => format!("{name}={}", clue.value()),
-                None => clue.value().to_owned(),
-            };
-            words.extend(text.split(' ').filter_map(Clue::parse));
+            words.extend(clue.text().split(' ').filter_map(Clue::parse));
         }
 
         Self {
@@ -326,6 +328,13 @@ impl Clue {
             Self::Any(_) => None,
             Self::Label { name, .. } => Some(name),
             Self::RequestId(_) => Some(REQUEST_ID),
+        }
+    }
+
+    fn text(&self) -> String {
+        match self.name() {
+            Some(name) => format!("{name}={}", self.value()),
+            None => self.value().to_owned(),
         }
     }
 

@@ -7,7 +7,7 @@ use idempotency_records::Error;
 use idempotency_records::clock;
 use idempotency_records::pace::{Pace, Priority};
 use idempotency_records::record::Found;
-use idempotency_records::scan::{RECORD_ID_LEN, Scan, Selection};
+use idempotency_records::scan::{Completed, RECORD_ID_LEN, Scan, Selection};
 use idempotency_records::store::Store;
 
 use crate::metrics::Census;
@@ -65,7 +65,7 @@ impl Pass {
 
         let began = clock::now();
         // Longer keys belong to another prefix that begins like this one.
-        let read = scan.step(&mut |key| key.len() == self.key_length)?;
+        let read = scan.step_with(&mut |key| key.len() == self.key_length, Completed::None)?;
         self.worked += began.elapsed();
 
         pace.charge_step(&mut **scan, clock::now());

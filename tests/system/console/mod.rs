@@ -7,6 +7,7 @@ mod changes;
 mod databases;
 mod envoy;
 mod labels;
+mod large_store;
 mod lists;
 mod record;
 mod stores;

@@ -1,5 +1,6 @@
 //! `idempotency list`: the records of a store.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
@@ -10,7 +11,7 @@ use clap::ValueEnum;
 use idempotency::record::Reason;
 use idempotency_options::parse_duration;
 use idempotency_records::record::{Found, State};
-use idempotency_records::scan::{Selection, pasted};
+use idempotency_records::scan::{Completed, Outline, Selection, pasted};
 use idempotency_records::seal::reveal_labels;
 use serde_json::{Value, json};
 
@@ -133,18 +134,36 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
 
     let label_keys = source.label_keys();
-    let mut listing = Listing::new(args, output);
+    let listing = RefCell::new(Listing::new(args, output));
+    let is_needed = |outline: &Outline<'_>| listing.borrow_mut().take_outline(outline);
+    let completed = if selection.only_open {
+        Completed::None
+    } else if args.state.contains(&StateFilter::Unreadable) {
+        // Only the whole record shows that it is damaged.
+        Completed::All
+    } else {
+        Completed::Matching(&is_needed)
+    };
+
     let mut denied = 0_usize;
     let is_early_match = |found: &Found| !args.summary && args.wants(found);
-    let scanned = scan::read_or_scan(&source, selection, is_early_match, |mut record| {
-        denied += usize::from(record.is_denied());
-        listing.unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
-        if args.wants(&record) {
-            reveal_labels(&mut record, &label_keys);
-            listing.add(record)?;
-        }
-        Ok(())
-    })?;
+    let scanned = scan::read_or_scan(
+        &source,
+        selection,
+        is_early_match,
+        completed,
+        |mut record| {
+            let mut listing = listing.borrow_mut();
+            denied += usize::from(record.is_denied());
+            listing.unreadable += usize::from(matches!(record.state, State::Unreadable { .. }));
+            if args.wants(&record) {
+                reveal_labels(&mut record, &label_keys);
+                listing.add(record)?;
+            }
+            Ok(())
+        },
+    )?;
+    let mut listing = listing.into_inner();
 
     if denied > 0 {
         output.warn(&format!(
@@ -246,17 +265,40 @@ impl<'a> Listing<'a> {
         }
     }
 
+    /// Counts a completed record if its outline is all that takes. Returns whether the whole record
+    /// is needed instead.
+    fn take_outline(&mut self, outline: &Outline<'_>) -> bool {
+        if !self.args.admits(&outline.state, outline.rule, outline.age) {
+            return false;
+        }
+
+        if self.args.summary {
+            self.add_to_group(&outline.state, outline.rule, outline.age);
+        } else if !self
+            .records
+            .is_beyond_limit(&(outline.created_ms, outline.name.to_owned()))
+        {
+            return true;
+        }
+        self.listed += 1;
+        false
+    }
+
+    fn add_to_group(&mut self, state: &State, rule: &str, age: Duration) {
+        self.cut_off += usize::from(is_cut_off(state));
+        let group = self
+            .groups
+            .entry((state.words(), rule.to_owned()))
+            .or_default();
+        group.count += 1;
+        group.oldest = group.oldest.max(age);
+    }
+
     /// Counts a record, and keeps it for the list or adds it to its group of the summary.
     fn add(&mut self, record: Found) -> Result<(), Failure> {
         self.listed += 1;
         if self.args.summary {
-            self.cut_off += usize::from(is_cut_off(&record.state));
-            let group = self
-                .groups
-                .entry((record.state.words(), record.rule))
-                .or_default();
-            group.count += 1;
-            group.oldest = group.oldest.max(record.age);
+            self.add_to_group(&record.state, &record.rule, record.age);
             return Ok(());
         }
 
@@ -440,17 +482,21 @@ impl Args {
     }
 
     fn wants(&self, found: &Found) -> bool {
-        let reason = if let State::Failed { reason } = found.state {
+        self.admits(&found.state, &found.rule, found.age)
+    }
+
+    fn admits(&self, state: &State, rule: &str, age: Duration) -> bool {
+        let reason = if let State::Failed { reason } = state {
             reason.as_str()
         } else {
             ""
         };
         let has_state =
-            self.state.is_empty() || self.state.iter().any(|filter| filter.matches(&found.state));
+            self.state.is_empty() || self.state.iter().any(|filter| filter.matches(state));
         let has_reason = self.reason.is_empty() || self.reason.contains(&reason);
-        let has_rule = self.rule.as_ref().is_none_or(|rule| *rule == found.rule);
-        let is_old_enough = self.older_than.is_none_or(|min_age| found.age >= min_age);
-        let is_new_enough = self.newer_than.is_none_or(|max_age| found.age <= max_age);
+        let has_rule = self.rule.as_ref().is_none_or(|wanted| wanted == rule);
+        let is_old_enough = self.older_than.is_none_or(|min_age| age >= min_age);
+        let is_new_enough = self.newer_than.is_none_or(|max_age| age <= max_age);
 
         has_state && has_reason && has_rule && is_old_enough && is_new_enough
     }

@@ -5,7 +5,7 @@
 
 use idempotency_records::blind_spot::BlindSpot;
 use idempotency_records::record::{Found, State};
-use idempotency_records::scan::Selection;
+use idempotency_records::scan::{Completed, Outline, Selection};
 use idempotency_records::seal::reveal_labels;
 use idempotency_records::search::{Clue, Search};
 use serde_json::{Value, json};
@@ -62,6 +62,7 @@ impl Args {
         let mut search = Search::new(self.find.clone(), rules, selection.prefix);
         let computed_keys = search.store_keys();
         let needs_scan = search.needs_scan();
+        let text = search.lowercase_text();
         let label_keys = source.label_keys();
 
         let mut records = source.open()?;
@@ -99,7 +100,9 @@ impl Args {
 
         let mut scanned = if needs_scan {
             let is_unread = |key: &str| !computed_keys.iter().any(|computed| computed == key);
-            scan::scan_where(records, selection, is_unread, take_if_fits)?
+            let may_fit = |outline: &Outline<'_>| outline.is_mentioned_in(&text);
+            let completed = Completed::Matching(&may_fit);
+            scan::scan_where(records, selection, is_unread, completed, take_if_fits)?
         } else {
             Scanned::default()
         };

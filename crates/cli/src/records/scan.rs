@@ -7,7 +7,7 @@ use std::thread;
 use idempotency_records::clock;
 use idempotency_records::pace::Pace;
 use idempotency_records::record::Found;
-use idempotency_records::scan::{RECORD_ID_LEN, Selection};
+use idempotency_records::scan::{Completed, RECORD_ID_LEN, Selection};
 use idempotency_records::store::{Kind, Records};
 
 use super::early;
@@ -46,7 +46,7 @@ pub fn scan(
         take(found);
         Ok(())
     };
-    scan_where(records, selection, |_| true, take)
+    scan_where(records, selection, |_| true, Completed::All, take)
 }
 
 /// Like [`scan`], but shows the [early matches](early) first. If the selection has the full ID of a
@@ -55,6 +55,7 @@ pub fn read_or_scan(
     source: &Source,
     selection: Selection<'_>,
     is_early_match: impl Fn(&Found) -> bool,
+    completed: Completed<'_>,
     mut take: impl FnMut(Found) -> Result<(), Failure>,
 ) -> Result<Scanned, Failure> {
     let mut records = source.open()?;
@@ -77,7 +78,7 @@ pub fn read_or_scan(
     }
 
     early::show(source, selection, is_early_match);
-    scan_where(records, selection, |_| true, take)
+    scan_where(records, selection, |_| true, completed, take)
 }
 
 /// Finds, in one pass, the keys of the records that begin with each of `beginnings`. These all
@@ -118,18 +119,20 @@ pub fn completions<'a>(
         records,
         selection,
         |key| !beginnings_of(key).is_empty(),
+        Completed::All,
         take,
     )?;
     Ok(found)
 }
 
 /// Scans the selection, and calls `take` once for each record whose key `is_wanted` accepts. Other
-/// records are not read. Only a key that returns after more than [`RECENT_KEYS`] others is taken
-/// twice.
+/// records are not read, and those that `completed` leaves out may only be counted. Only a key that
+/// returns after more than [`RECENT_KEYS`] others is taken twice.
 pub fn scan_where(
     records: Box<dyn Records>,
     selection: Selection<'_>,
     is_wanted: impl Fn(&str) -> bool,
+    completed: Completed<'_>,
     mut take: impl FnMut(Found) -> Result<(), Failure>,
 ) -> Result<Scanned, Failure> {
     let mut scanned = Scanned::default();
@@ -143,10 +146,12 @@ pub fn scan_where(
         let has_unique_keys = is_database && selection.beginnings.len() == 1;
 
         while !scan.is_done() {
-            let read =
-                scan.step(&mut |key| is_wanted(key) && (has_unique_keys || seen.insert(key)))?;
+            let mut is_new = |key: &str| is_wanted(key) && (has_unique_keys || seen.insert(key));
+            let read = scan.step_with(&mut is_new, completed)?;
             scanned.moved = scanned.moved.saturating_add(read.moved);
-            scanned.records = scanned.records.saturating_add(read.found.len());
+            scanned.records = scanned
+                .records
+                .saturating_add(read.found.len() + read.skipped);
             for record in read.found {
                 take(record)?;
             }

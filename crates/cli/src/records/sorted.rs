@@ -75,10 +75,14 @@ impl Sorted {
         Ok(self.merge()?.map(|entry| Ok(entry?.line)))
     }
 
+    /// Whether a record is already known to have no place in the list.
+    pub fn is_beyond_limit(&self, key: &Key) -> bool {
+        let last_key = self.last_key.as_ref();
+        last_key.is_some_and(|last_key| self.order.compare(key, last_key).is_gt())
+    }
+
     fn insert(&mut self, key: Key, format: impl FnOnce() -> String) -> io::Result<()> {
-        if let Some(last_key) = &self.last_key
-            && self.order.compare(&key, last_key).is_gt()
-        {
+        if self.is_beyond_limit(&key) {
             return Ok(());
         }
 

@@ -6,6 +6,7 @@ mod head_start;
 mod paging;
 mod query;
 mod row;
+mod sequel;
 mod tally;
 mod walk;
 
@@ -95,12 +96,6 @@ impl Surveys {
             findings
                 .tally
                 .replace(record_id, present, survey.query.as_ref());
-
-            // Only a new survey can fill a page whose rows have all gone.
-            let listed = &findings.tally.listed;
-            if listed.left_out > 0 && listed.rows().next().is_none() {
-                findings.progress = Progress::Dropped;
-            }
         }
     }
 
@@ -163,12 +158,18 @@ impl Surveys {
             Some(query) if is_slow => likely_keys(&kept, query, &self.shared.key_prefix),
             _ => Vec::new(),
         };
-        let survey = Survey::start(Arc::clone(&self.shared), query, config().as_ref(), hints);
+        let earlier = match &query {
+            Some(query) if is_slow => findings_to_follow(&kept, query, outdated.as_ref()),
+            _ => None,
+        };
+        let shared = Arc::clone(&self.shared);
+        let survey = Survey::start(shared, query, config().as_ref(), hints, earlier);
 
         // During an automatic recount, an open page keeps showing the previous lists.
         if visit == Visit::Poll
             && let Some(old) = outdated
             && matches!(old.progress, Progress::Done { .. })
+            && !old.tally.listed.is_used_up()
         {
             survey.findings().previous = Some((old.tally, old.began_ms));
         }
@@ -195,10 +196,36 @@ fn likely_keys(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<
         .collect()
 }
 
+/// Returns the latest findings that can fill the page of `query` without a scan. `outdated` are the
+/// page's own. They serve if their rows are used up, and otherwise the page wants newer ones.
+fn findings_to_follow(
+    surveys: &[Arc<Survey>],
+    query: &Query,
+    outdated: Option<&Findings>,
+) -> Option<Findings> {
+    if let Some(old) = outdated
+        && old.tally.listed.is_used_up()
+    {
+        return sequel::can_follow(query, query, old).then(|| old.clone());
+    }
+
+    surveys.iter().rev().find_map(|survey| {
+        let earlier = survey.query.as_ref()?;
+        let findings = survey.findings();
+        let is_newer = outdated.is_none_or(|old| findings.began_ms > old.began_ms);
+        (is_newer && sequel::can_follow(query, earlier, &findings)).then(|| findings.clone())
+    })
+}
+
 /// Whether this visit gets the survey's findings, and doesn't start a new one. The longer a
 /// finished survey took, the longer it is reused.
 fn is_reusable(survey: &Survey, visit: Visit) -> bool {
     let findings = survey.findings();
+    // Only a new survey can fill a page whose rows have all gone.
+    if findings.tally.listed.is_used_up() {
+        return false;
+    }
+
     match (visit, &findings.progress) {
         (Visit::Again, _) | (_, Progress::Dropped) => false,
         (_, Progress::Running { .. }) => true,

@@ -56,6 +56,14 @@ impl Paging {
         self.after.is_none()
     }
 
+    /// Whether `other` is this page, or a later one in the same order.
+    pub fn is_at_or_before(&self, other: &Self) -> bool {
+        let begins_earlier = self.after.as_ref().is_none_or(|(created_ms, record_id)| {
+            other.is_on_earlier_page(self.rank(*created_ms), record_id)
+        });
+        self.is_oldest_first == other.is_oldest_first && begins_earlier
+    }
+
     /// A record's place in the list, lowest first. Its ID breaks a tie.
     pub const fn rank(&self, created_ms: u64) -> u64 {
         if self.is_oldest_first {

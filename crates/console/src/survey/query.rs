@@ -2,7 +2,7 @@
 
 use idempotency_records::record::Found;
 use idempotency_records::scan::{
-    MIN_ID_LEN, NameInRefusal, RECORD_ID_LEN, is_hexadecimal, read_refusal,
+    MIN_ID_LEN, NameInRefusal, Outline, RECORD_ID_LEN, is_hexadecimal, read_refusal,
 };
 use idempotency_records::search::{Clue, Fit, fit};
 
@@ -120,6 +120,15 @@ impl Query {
             || self.is_id([&found.request, &found.trace])
             || self.value.as_ref().is_some_and(is_label)
             || (!self.comma_clues.is_empty() && fit(found, &self.comma_clues) == Fit::Yes)
+    }
+
+    /// Whether a completed record may match, other than under a computed store key.
+    pub fn may_match(&self, outline: &Outline<'_>, key_prefix: &str) -> bool {
+        let record_id = outline.name.strip_prefix(key_prefix).unwrap_or_default();
+        self.filter.admits(&outline.state, outline.rule)
+            && (self.text().is_empty()
+                || self.matches_record_id(record_id)
+                || outline.is_mentioned_in(&self.text().to_ascii_lowercase()))
     }
 
     /// Whether a row's record is worth reading first.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use idempotency_records::record::{Found, State};
+use idempotency_records::scan::Outline;
 use idempotency_records::search::Search;
 
 use super::paging::Paging;
@@ -16,16 +17,23 @@ const MAX_LISTED: usize = 100;
 pub const MAX_MATCHES: usize = 1_000;
 /// The most combinations of state and rule that are counted apart.
 const MAX_GROUPS: usize = 200;
+/// For so many pages after its own, a list remembers which records belong there.
+const LATER_PAGES: usize = 10;
+
+/// A record's rank in a list, and its ID.
+type Place = (u64, String);
 
 /// The rows of one page, and the number of the others.
 #[derive(Debug, Clone, Default)]
 pub struct Shortlist {
-    rows: BTreeMap<(u64, String), Row>,
+    rows: BTreeMap<Place, Row>,
     /// The IDs of the rows that the counting pass has yet to see.
     early: BTreeSet<String>,
     pub on_earlier_pages: u64,
     /// The number of records on later pages.
     pub left_out: u64,
+    /// The first of those.
+    later: BTreeSet<Place>,
 }
 
 /// Which pass has read a record.
@@ -67,6 +75,38 @@ impl Shortlist {
         self.rows().any(|row| row.can_release)
     }
 
+    /// Whether all rows of the page have gone, although later pages have some.
+    pub fn is_used_up(&self) -> bool {
+        self.left_out > 0 && self.rows.is_empty()
+    }
+
+    pub fn is_full(&self, limit: usize) -> bool {
+        self.rows.len() >= limit
+    }
+
+    /// The places of the rows, and of the records that follow them, in their order.
+    pub fn known_places(&self) -> impl Iterator<Item = &Place> {
+        self.rows.keys().chain(&self.later)
+    }
+
+    /// The number of records behind the known places.
+    pub fn unknown_places(&self) -> u64 {
+        self.left_out - self.later.len() as u64
+    }
+
+    pub fn add_match(&mut self, found: &Found, paging: &Paging) {
+        self.add(found, paging, MAX_MATCHES, Pass::Counting);
+    }
+
+    /// Counts a record of a later page. Each page has `limit` rows.
+    pub fn leave_out(&mut self, place: Place, limit: usize) {
+        self.left_out += 1;
+        self.later.insert(place);
+        if self.later.len() > LATER_PAGES * limit {
+            self.later.pop_last();
+        }
+    }
+
     /// Inserts the record if it belongs on this page of `limit` rows, and otherwise only counts it.
     fn add(&mut self, found: &Found, paging: &Paging, limit: usize, pass: Pass) {
         let record_id = found.record_id();
@@ -77,10 +117,16 @@ impl Shortlist {
             return;
         }
 
-        // Fast path: in a large store, nearly all records rank behind the last row of a full list.
-        let is_behind = |(last, last_id): &(u64, String)| (rank, record_id) > (*last, last_id);
-        if self.rows.len() >= limit && self.rows.keys().next_back().is_some_and(is_behind) {
-            self.left_out += count;
+        // Even if rows have gone, the page must end before the first record that it has left out.
+        let end = if self.is_full(limit) {
+            self.rows.keys().next_back()
+        } else {
+            self.later.first()
+        };
+        if end.is_some_and(|(last, last_id)| (rank, record_id) > (*last, last_id.as_str())) {
+            if pass == Pass::Counting {
+                self.leave_out((rank, record_id.to_owned()), limit);
+            }
             return;
         }
 
@@ -92,10 +138,10 @@ impl Shortlist {
         }
 
         if self.rows.len() > limit
-            && let Some(((_, last_id), _)) = self.rows.pop_last()
-            && !self.early.remove(&last_id)
+            && let Some((place, row)) = self.rows.pop_last()
+            && !self.early.remove(&row.record_id)
         {
-            self.left_out += 1;
+            self.leave_out(place, limit);
         }
     }
 
@@ -119,6 +165,11 @@ impl Tally {
                 self.list_if_match(found, query, Pass::Counting, |search| search.take(found))
             }
         }
+    }
+
+    /// Counts a completed record for the overview, which needs only its outline.
+    pub fn count_completed(&mut self, outline: &Outline<'_>) {
+        self.count(&outline.state, outline.rule);
     }
 
     /// Lists a match ahead of the pass over all records, which will see it again. The search counts
@@ -206,9 +257,7 @@ impl Tally {
 
     /// Counts the record for the overview, and lists it if it is running or its outcome is unknown.
     fn count_and_list(&mut self, found: &Found) {
-        self.records += 1;
-        let group = self.group_of(&found.state, &found.rule);
-        *self.groups.entry(group).or_default() += 1;
+        self.count(&found.state, &found.rule);
 
         match found.state {
             State::Failed { .. } | State::Abandoned { .. } => {
@@ -221,6 +270,12 @@ impl Tally {
             }
             State::Completed | State::Unreadable { .. } | State::Shadow { .. } => {}
         }
+    }
+
+    fn count(&mut self, state: &State, rule: &str) {
+        self.records += 1;
+        let group = self.group_of(state, rule);
+        *self.groups.entry(group).or_default() += 1;
     }
 
     /// Returns the group in which a record is counted. Beyond `MAX_GROUPS`, further rules share one

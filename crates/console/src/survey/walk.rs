@@ -11,13 +11,15 @@ use idempotency_records::clock;
 use idempotency_records::pace::{Pace, Priority};
 use idempotency_records::record::Found;
 use idempotency_records::ring::Ring;
-use idempotency_records::scan::{RECORD_ID_LEN, Scan, Selection};
+use idempotency_records::scan::{Completed, Outline, RECORD_ID_LEN, Scan, Selection};
 use idempotency_records::search::Search;
 use idempotency_records::store::{Kind, Records, Store};
 use idempotency_records::{Error, seal};
 
+use super::PAGE_WAIT;
 use super::head_start::HeadStart;
 use super::query::Query;
+use super::sequel;
 use super::tally::Tally;
 
 /// A survey pauses when no page has asked for it for this long.
@@ -55,6 +57,8 @@ pub struct Findings {
     pub began_ms: u64,
     /// The `tally` and `began_ms` of an earlier survey, which pages get until this one ends.
     pub(super) previous: Option<(Tally, u64)>,
+    /// When the scan has ended that this survey has taken its records from, if it has run none.
+    source_end: Option<Instant>,
     began: Instant,
     asked: Instant,
     /// The sum of its pauses.
@@ -116,11 +120,13 @@ impl Shared {
 
 impl Survey {
     /// Starts a survey on a thread of its own. `hints` are the keys of the records to read first.
+    /// `earlier` are the findings that its page [can follow](sequel::can_follow).
     pub fn start(
         shared: Arc<Shared>,
         query: Option<Query>,
         config: Option<&Config>,
         hints: Vec<String>,
+        earlier: Option<Findings>,
     ) -> Arc<Self> {
         let now = clock::now();
         let mut tally = Tally::default();
@@ -139,6 +145,7 @@ impl Survey {
             moved: 0,
             began_ms: clock::unix_ms(),
             previous: None,
+            source_end: None,
             began: now,
             asked: now,
             paused: Duration::ZERO,
@@ -152,7 +159,7 @@ impl Survey {
 
         let walker = Arc::clone(&survey);
         thread::spawn(move || {
-            let end = match walker.walk(&shared, &hints) {
+            let end = match walker.walk(&shared, &hints, earlier) {
                 Ok(()) => Progress::Done { at: clock::now() },
                 Err(error) => Progress::Failed {
                     why: error.message,
@@ -199,10 +206,21 @@ impl Survey {
 
     /// Reads the records for this survey. A search takes the quickest ways first: computed store
     /// keys, the `hints`, a scan for its record ID, and then all records, as far as each is needed.
-    fn walk(&self, shared: &Shared, hints: &[String]) -> Result<(), Error> {
+    fn walk(
+        &self,
+        shared: &Shared,
+        hints: &[String],
+        earlier: Option<Findings>,
+    ) -> Result<(), Error> {
         let Some(query) = &self.query else {
             return self.read_all(shared, |percent| percent);
         };
+
+        if let Some(earlier) = earlier
+            && self.follow(shared, query, earlier)?
+        {
+            return Ok(());
+        }
 
         let search = self.findings().tally.search.clone();
         self.read_and_list(shared, &search.store_keys())?;
@@ -213,6 +231,33 @@ impl Survey {
 
         self.read_and_list(shared, hints)?;
         self.scan_for(shared, query)
+    }
+
+    /// Fills the page from an earlier survey's findings, and returns whether that was possible.
+    fn follow(&self, shared: &Shared, query: &Query, earlier: Findings) -> Result<bool, Error> {
+        let mut records = shared.store.open()?;
+        let read = |record_id: &str| {
+            let key = [&shared.key_prefix, record_id].concat();
+            let mut found = shared.read(&mut *records, &key)?;
+            if let Some(found) = &mut found {
+                seal::reveal_labels(found, &self.keys);
+            }
+            Ok(found)
+        };
+        let Some(listed) = sequel::fill(&earlier.tally.listed, query, read)? else {
+            return Ok(false);
+        };
+
+        let mut findings = self.findings();
+        findings.source_end = earlier.slow_scan_end();
+        findings.began_ms = earlier.began_ms;
+        findings.search_area = earlier.search_area;
+        findings.moved = earlier.moved;
+        findings.tally = Tally {
+            listed,
+            ..earlier.tally
+        };
+        Ok(true)
     }
 
     /// Scans for the query's record ID, if it has one, and then reads all records if it has more.
@@ -325,6 +370,23 @@ impl Survey {
                 .pace()
                 .wait_for(scan.server(), priority, clock::now())
         };
+        let computed_keys = self.findings().tally.search.store_keys();
+        let is_needed = |outline: &Outline<'_>| {
+            let Some(query) = &self.query else {
+                self.findings().tally.count_completed(outline);
+                return false;
+            };
+            query.may_match(outline, &shared.key_prefix)
+                || computed_keys.iter().any(|key| key == outline.name)
+        };
+        let completed = match &self.query {
+            Some(query) if query.filter.admits_only_open() => Completed::None,
+            // Only the whole record shows that it is damaged.
+            Some(query) if query.filter.state == "unreadable" => Completed::All,
+            Some(query) if query.is_only_record_id() => Completed::All,
+            Some(_) | None => Completed::Matching(&is_needed),
+        };
+
         let mut head_start = HeadStart::new(Ring::for_store(&shared.store, &shared.key_prefix));
         let began = clock::now();
         self.read_ring(shared, &mut head_start, take);
@@ -344,9 +406,10 @@ impl Survey {
             };
 
             // Longer keys belong to another prefix that begins like this one.
-            let step = scan.step(&mut |key| {
+            let mut is_new = |key: &str| {
                 key.len() == shared.key_prefix.len() + RECORD_ID_LEN && !head_start.has_taken(key)
-            });
+            };
+            let step = scan.step_with(&mut is_new, completed);
             if step.is_err() && pause > MIN_IDLE_TIMEOUT {
                 // The server may be well, and have closed an idle connection.
                 self.end(Progress::Dropped);
@@ -465,6 +528,15 @@ impl Findings {
     /// For how long the survey has run until `end`, without its pauses.
     pub fn took(&self, end: Instant) -> Duration {
         end.duration_since(self.began).saturating_sub(self.paused)
+    }
+
+    /// When the scan behind these findings has ended, if it took longer than a page waits.
+    pub fn slow_scan_end(&self) -> Option<Instant> {
+        let Progress::Done { at } = self.progress else {
+            return None;
+        };
+        self.source_end
+            .or_else(|| (self.took(at) > PAGE_WAIT).then_some(at))
     }
 
     pub const fn is_running(&self) -> bool {

@@ -234,7 +234,7 @@ type Answers<const N: usize> = [RedisResult<Value>; N];
 
 /// Sends the `N` commands that `add` adds for each key. Returns their answers, and the time of
 /// Redis in milliseconds.
-fn query_per_key<const N: usize>(
+pub fn query_per_key<const N: usize>(
     node: &mut Node,
     keys: &[&str],
     add: impl Fn(&mut Pipeline, &str),

@@ -4,6 +4,7 @@ mod change;
 mod fetch;
 pub mod ring;
 mod scan;
+mod skim;
 
 use self::scan::KeyScan;
 use crate::Error;

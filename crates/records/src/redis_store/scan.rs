@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use idempotency::config::RecordFormat;
 
-use super::fetch;
+use super::{fetch, skim};
 use crate::Error;
 use crate::kind::Kind;
-use crate::scan::{RECORD_ID_LEN, Read, Scan, is_hexadecimal};
+use crate::record::Found;
+use crate::scan::{Completed, RECORD_ID_LEN, Read, Scan, is_hexadecimal};
 use crate::session::{Node, describe};
 
 /// The number of keys per SCAN call. Each call blocks Redis for a fraction of a millisecond.
 const STEP: usize = 500;
+/// If skimming has spared few records, so many steps go without it.
+const STEPS_WITHOUT_SKIM: u32 = 8;
 
 pub struct KeyScan {
     node: Node,
@@ -20,6 +23,8 @@ pub struct KeyScan {
     cursor: Option<u64>,
     /// The form of most records in the latest step.
     likely: RecordFormat,
+    /// How many steps are left until one skims. The first doesn't, because it must learn the form.
+    until_skim: u32,
     /// About how many keys the server has, and how many of them the steps have passed.
     keys: u64,
     passed: u64,
@@ -36,9 +41,28 @@ impl KeyScan {
             pattern,
             cursor: Some(0),
             likely: RecordFormat::Hash,
+            until_skim: 1,
             keys,
             passed: 0,
         }
+    }
+
+    /// Leaves out the completed records that are not needed, as long as that saves time.
+    fn keys_to_read<'a>(
+        &mut self,
+        keys: &[&'a str],
+        completed: Completed<'_>,
+    ) -> Result<Vec<&'a str>, Error> {
+        if self.until_skim > 0 {
+            self.until_skim -= 1;
+            return Ok(keys.to_vec());
+        }
+
+        let needed = skim::keys_to_read(&mut self.node, keys, self.likely, completed)?;
+        if 4 * needed.len() > 3 * keys.len() {
+            self.until_skim = STEPS_WITHOUT_SKIM;
+        }
+        Ok(needed)
     }
 
     /// Sends one SCAN, and returns the next cursor and the keys. The cursor 0 means the end.
@@ -90,7 +114,11 @@ impl Scan for KeyScan {
         (self.passed, self.keys)
     }
 
-    fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error> {
+    fn step_with(
+        &mut self,
+        is_wanted: &mut dyn FnMut(&str) -> bool,
+        completed: Completed<'_>,
+    ) -> Result<Read, Error> {
         let Some(cursor) = self.cursor else {
             return Ok(Read::default());
         };
@@ -103,18 +131,17 @@ impl Scan for KeyScan {
         let keys: Vec<&str> = keys
             .filter(|key| is_record_key(key) && is_wanted(key))
             .collect();
-        let read = fetch::read(&mut self.node, &keys, self.likely, false)?;
+        let needed = self.keys_to_read(&keys, completed)?;
+        let mut read = fetch::read(&mut self.node, &needed, self.likely, false)?;
+        read.skipped = keys.len() - needed.len();
 
-        let compact = read
-            .found
-            .iter()
-            .filter(|found| found.form == RecordFormat::Compact)
-            .count();
-        self.likely = if compact > read.found.len() / 2 {
-            RecordFormat::Compact
-        } else {
-            RecordFormat::Hash
-        };
+        let is_unlikely = |found: &&Found| found.form != self.likely;
+        if read.found.iter().filter(is_unlikely).count() > keys.len() / 2 {
+            self.likely = match self.likely {
+                RecordFormat::Hash => RecordFormat::Compact,
+                RecordFormat::Compact => RecordFormat::Hash,
+            };
+        }
 
         Ok(read)
     }

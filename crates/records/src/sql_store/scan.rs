@@ -6,7 +6,7 @@ use idempotency_sql_store::{Key, Listed, Page};
 
 use super::{Database, row, unavailable};
 use crate::kind::Kind;
-use crate::scan::{RECORD_ID_LEN, Read, Scan, Selection};
+use crate::scan::{Completed, RECORD_ID_LEN, Read, Scan, Selection};
 use crate::{Error, clock};
 
 /// The rows of a page.
@@ -104,7 +104,11 @@ impl Scan for RowScan {
         (self.passed, self.keys.max(self.passed))
     }
 
-    fn step(&mut self, is_wanted: &mut dyn FnMut(&str) -> bool) -> Result<Read, Error> {
+    fn step_with(
+        &mut self,
+        is_wanted: &mut dyn FnMut(&str) -> bool,
+        _: Completed<'_>,
+    ) -> Result<Read, Error> {
         let Some(range) = self.ranges.last() else {
             return Ok(Read::default());
         };
