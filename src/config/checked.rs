@@ -151,6 +151,9 @@ pub struct ProtectConfig {
 pub struct Rule {
     pub name: String,
     pub matcher: Matcher,
+    /// The regexes of all rules of the configuration.
+    #[doc(hidden)]
+    pub regexes: Rc<super::RegexSet>,
     pub mode: Mode,
     /// In lower case.
     pub header: String,

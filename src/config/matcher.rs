@@ -29,6 +29,14 @@ impl Matcher {
     pub fn path_with_precedence(&self) -> &PathMatcher {
         self.narrow_path.as_ref().unwrap_or(&self.path)
     }
+
+    pub(super) fn regexes(&self) -> impl Iterator<Item = &Regex> {
+        let paths = self.narrow_path.iter().chain([&self.path]);
+        paths.filter_map(|path| match path {
+            PathMatcher::Regex(regex) => Some(regex),
+            PathMatcher::Any | PathMatcher::Exact(_) | PathMatcher::Prefix(_) => None,
+        })
+    }
 }
 
 /// A host of the `hosts` list, lower case.
@@ -208,13 +216,37 @@ fn literal_prefix(pattern: &str) -> &str {
     let is_literal = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-".contains(byte);
     let mut length = pattern.bytes().take_while(is_literal).count();
 
-    // A quantifier that allows zero repeats makes the last literal optional, also in `a+*`.
-    let quantifier = pattern.bytes().skip(length).find(|byte| *byte != b'+');
-    if matches!(quantifier, Some(b'?' | b'*' | b'{')) {
+    if may_skip_previous(pattern.get(length..).unwrap_or_default()) {
         length = length.saturating_sub(1);
     }
 
     pattern.get(..length).unwrap_or_default()
+}
+
+/// Whether `rest` may begin with a quantifier that allows zero repeats. Such a quantifier also
+/// reaches back across `+` and across flags, as in `a+*` and `a(?-i)?`.
+fn may_skip_previous(mut rest: &str) -> bool {
+    loop {
+        rest = rest.trim_start_matches('+');
+        let Some(group) = rest.strip_prefix("(?") else {
+            return rest.starts_with(['?', '*', '{']);
+        };
+
+        let is_flag = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'-';
+        let length = group.bytes().take_while(is_flag).count();
+        let Some((flags, after)) = group.split_at_checked(length) else {
+            return true;
+        };
+        let Some(after) = after.strip_prefix(')') else {
+            return false;
+        };
+
+        // In verbose mode, spaces and comments may hide a quantifier.
+        if flags.contains('x') {
+            return true;
+        }
+        rest = after;
+    }
 }
 
 /// A pattern for whole paths.
@@ -296,6 +328,10 @@ mod tests {
             ("/a{0,2}b", "/", "/b"),
             ("/a+", "/a", "/aa"),
             ("/a+*", "/", "/"),
+            ("/a+(?-i)?", "/", "/"),
+            ("/a(?x) *", "/", "/"),
+            ("/a(?-i)b", "/a", "/Ab"),
+            ("/a(?:b)?", "/a", "/a"),
             ("/a|/b", "", "/b"),
             ("(?x) /a", "", "/a"),
             (".*/a", "", "/b/a"),

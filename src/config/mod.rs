@@ -22,6 +22,7 @@ mod matcher;
 mod moment;
 mod queries;
 mod refusals;
+mod regex_set;
 mod scope;
 mod settings;
 mod spellings;
@@ -68,6 +69,7 @@ pub use self::{
     reader::text::in_any_case,
     reader::value::{Kind, Members, Setting, shown},
     refusals::{REFUSAL_KINDS, RefusalClass},
+    regex_set::RegexSet,
     settings::{DEFAULT_KEY_PREFIX, QUOTA_BYTES, QUOTA_RECORDS, SQL_STORE_TIMEOUT, settings},
     warnings::buffer_warning,
 };
@@ -75,4 +77,5 @@ pub use self::{
 pub use crate::http::protocol::SAFE_METHODS;
 
 pub(crate) use reader::{json, protobuf::metadata_value};
+pub(crate) use regex_set::Matches;
 pub(crate) use warnings::store_name;

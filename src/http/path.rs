@@ -7,21 +7,26 @@ use std::borrow::Cow;
 
 use crate::encoding::hex_text::{decode_byte, push_hex};
 
-/// Returns each way in which a service might interpret a path: one for each combination of the
-/// flags below, and then the path as sent. A plain path has only the last.
+/// Returns each way in which a service might interpret a path, once: the path as sent, and its
+/// normal forms, with and without escaped slashes decoded. A plain path has only the first.
 pub(crate) fn readings(path_and_query: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
-    let (path, first_flags) = match plain_path(path_and_query) {
-        Some(path) => (path, AS_SENT),
-        None => (path_of(path_and_query), 0),
-    };
+    let path = path_of(path_and_query);
+    let mut readings = vec![Cow::Borrowed(path)];
+    if plain_path(path).is_some() {
+        return readings.into_iter();
+    }
 
-    (first_flags..AS_SENT + 1).map(move |flags| {
-        if flags == AS_SENT {
-            Cow::Borrowed(path)
-        } else {
-            Cow::Owned(normalize_path(path, flags))
+    let mut texts = vec![unescape(path, false), unescape(path, true)];
+    texts.dedup();
+    for text in texts {
+        for dots in [Dots::Keep, Dots::Resolve, Dots::ResolveWithEmpty] {
+            let reading = Cow::Owned(normalize_path(&text, dots));
+            if !readings.contains(&reading) {
+                readings.push(reading);
+            }
         }
-    })
+    }
+    readings.into_iter()
 }
 
 /// Returns the interpretations in which each segment stays at its place: no dot segment is
@@ -30,7 +35,7 @@ pub(crate) fn readings_in_place(path_and_query: &[u8]) -> [Cow<'_, [u8]>; 2] {
     let path = path_of(path_and_query);
     [
         Cow::Borrowed(path),
-        Cow::Owned(normalize_path(path, IN_PLACE)),
+        Cow::Owned(normalize_path(&unescape(path, true), Dots::Keep)),
     ]
 }
 
@@ -56,28 +61,29 @@ pub(crate) fn plain_path(path_and_query: &[u8]) -> Option<&[u8]> {
     Some(path_and_query)
 }
 
-// The flags of a reading.
-const KEEP_ESCAPED_SLASHES: u8 = 1;
-const KEEP_DOT_SEGMENTS: u8 = 2;
-/// Lets `..` remove an empty segment (RFC 3986 section 5.2.4).
-const COUNT_EMPTY_SEGMENTS: u8 = 4;
+/// What a service does with dot segments.
+#[derive(Clone, Copy, PartialEq)]
+enum Dots {
+    Keep,
+    Resolve,
+    /// `..` also removes an empty segment (RFC 3986 section 5.2.4).
+    ResolveWithEmpty,
+}
 
-/// Stands for the path as sent, and is no combination of flags. The values below it are all
-/// combinations that differ: `COUNT_EMPTY_SEGMENTS` has no effect with `KEEP_DOT_SEGMENTS`.
-const AS_SENT: u8 = 6;
-const IN_PLACE: u8 = KEEP_ESCAPED_SLASHES | KEEP_DOT_SEGMENTS;
+/// Normalizes an unescaped path as a service might: removes parameters (`;a=b`) and empty segments,
+/// and resolves dot segments.
+fn normalize_path(text: &[u8], dots: Dots) -> Vec<u8> {
+    let keeps_dots = dots == Dots::Keep;
+    let counts_empty = dots == Dots::ResolveWithEmpty;
+    let has_parameters = text.contains(&b';');
 
-/// Normalizes a path as a service might: decodes escapes, removes parameters (`;a=b`) and empty
-/// segments, and resolves dot segments. `flags` varies these steps.
-fn normalize_path(path: &[u8], flags: u8) -> Vec<u8> {
-    let keeps_slashes = flags & KEEP_ESCAPED_SLASHES != 0;
-    let keeps_dots = flags & KEEP_DOT_SEGMENTS != 0;
-    let counts_empty = flags & COUNT_EMPTY_SEGMENTS != 0;
-
-    let text = unescape(path, keeps_slashes);
     let mut plain = Vec::with_capacity(text.len() + 1);
     for segment in text.split(|byte| matches!(byte, b'/' | b'\\')) {
-        let without_parameters = segment.split(|byte| *byte == b';').next();
+        let without_parameters = if has_parameters {
+            segment.split(|byte| *byte == b';').next()
+        } else {
+            Some(segment)
+        };
         match without_parameters.unwrap_or_default() {
             b"" if !counts_empty => {}
             b"." if !keeps_dots => {}
@@ -95,7 +101,9 @@ fn normalize_path(path: &[u8], flags: u8) -> Vec<u8> {
     if text.ends_with(b"/") {
         plain.push(b'/');
     }
-    plain.dedup_by(|next, previous| [*next, *previous] == *b"//");
+    if counts_empty {
+        plain.dedup_by(|next, previous| [*next, *previous] == *b"//");
+    }
     plain
 }
 
@@ -119,7 +127,12 @@ pub(crate) fn decode(path: &[u8]) -> Option<String> {
         }
     }
 
-    (text.len() < path.len()).then(|| String::from_utf8_lossy(&text).into_owned())
+    (text.len() < path.len()).then(|| lossy_text(&text).into_owned())
+}
+
+/// Replaces the bytes that aren't UTF-8. It checks first, which is much faster if there are none.
+pub(crate) fn lossy_text(bytes: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
 /// Decodes escaped visible characters, except `?`, `#` and, with `keeps_slashes`, slashes. Escapes

@@ -79,10 +79,7 @@ pub(super) fn check(settings: &mut PluginSettings, problems: &mut Problems) -> O
         check_labels(&rule.shared, settings.store.get(), problems);
     }
 
-    let rules = rules
-        .iter()
-        .map(|rule| build_rule(rule).map(Rc::new))
-        .collect::<Option<Vec<_>>>()?;
+    let rules = share_regexes(rules.iter().map(build_rule).collect::<Option<_>>()?);
     let key_headers = key_headers(&rules);
     let statuses = settings.statuses.get()?.checked()?;
 
@@ -149,6 +146,17 @@ fn check_rule_count(per_rule: &Field<bool>, count: usize, problems: &mut Problem
             format!("got {count} rules, expected at most {MAX_COUNTED_RULES}"),
         );
     }
+}
+
+/// Gives each rule the regexes of all, so that a long path is read only once.
+fn share_regexes(rules: Vec<Rule>) -> Vec<Rc<Rule>> {
+    let regexes = rules.iter().flat_map(|rule| rule.matcher.regexes());
+    let regexes = Rc::new(super::RegexSet::new(regexes));
+    let share = |mut rule: Rule| {
+        rule.regexes = Rc::clone(&regexes);
+        Rc::new(rule)
+    };
+    rules.into_iter().map(share).collect()
 }
 
 /// The headers from which the rules read a key, each once.

@@ -1,5 +1,6 @@
 //! Builds a rule from its merged settings.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::key_age::key_memory;
@@ -78,6 +79,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     Some(Rule {
         name: own.name.value()?,
         matcher,
+        regexes: Rc::default(),
         mode,
         header: shared.header.value()?,
         key: KeyPolicy {

@@ -119,11 +119,18 @@ fn choose_rule<'c>(
     authority: &Authority<'_>,
     path_and_query: &[u8],
 ) -> Option<&'c Rc<Rule>> {
+    // The readings outlast the rounds below, since each remembers which regexes match it.
+    let readings: &[Reading<'_>] = match plain_path(path_and_query) {
+        Some(path) => &[Reading::new(Cow::Borrowed(path))],
+        None => &readings(path_and_query)
+            .map(Reading::new)
+            .collect::<Vec<_>>(),
+    };
     let mut found = None;
 
     for loosest in Fit::ALL {
         let mut has_looser = false;
-        found = strictest_match(rules, method, authority, path_and_query, &mut |fit| {
+        found = strictest_match(rules, method, authority, readings, &mut |fit| {
             has_looser |= fit > loosest;
             fit <= loosest
         });
@@ -144,14 +151,14 @@ fn strictest_match<'c>(
     rules: &'c [Rc<Rule>],
     method: &[u8],
     authority: &Authority<'_>,
-    path_and_query: &[u8],
+    readings: &[Reading<'_>],
     is_close_enough: &mut dyn FnMut(Fit) -> bool,
 ) -> Option<&'c Rc<Rule>> {
     let mut found = None;
 
-    for reading in readings(path_and_query).map(Reading::new) {
+    for reading in readings {
         let matching = rules.iter().enumerate().filter(|(_, rule)| {
-            fit(rule, method, authority, &reading).is_some_and(&mut *is_close_enough)
+            fit(rule, method, authority, reading).is_some_and(&mut *is_close_enough)
         });
 
         for (position, rule) in matching {

@@ -3,40 +3,69 @@
 use std::borrow::Cow;
 use std::cell::OnceCell;
 
-use crate::config::{HostPattern, Mode, PathMatcher, Rule};
+use crate::config::{HostPattern, Matches, Mode, PathMatcher, Rule};
 use crate::http::authority::{Authority, split_port};
 use crate::http::path::decode;
 
 /// One reading of a path.
 pub(super) struct Reading<'p> {
-    path: Cow<'p, [u8]>,
-    decoded: OnceCell<Vec<String>>,
+    path: Text<'p>,
+    decoded: OnceCell<Vec<Text<'static>>>,
+}
+
+/// A text that rules are compared with.
+struct Text<'p> {
+    bytes: Cow<'p, [u8]>,
+    matches: Matches,
 }
 
 impl<'p> Reading<'p> {
-    pub(super) const fn new(path: Cow<'p, [u8]>) -> Self {
+    pub(super) fn new(path: Cow<'p, [u8]>) -> Self {
         Self {
-            path,
+            path: Text::new(path),
             decoded: OnceCell::new(),
         }
     }
 
     /// If the path still has escapes, such as `%20` or `%C3%89`: the text that they stand for, and
     /// that text in lower case. A regex itself ignores only the case of ASCII letters.
-    fn decoded(&self) -> &[String] {
+    fn decoded(&self) -> &[Text<'static>] {
         self.decoded.get_or_init(|| {
-            let Some(text) = decode(&self.path) else {
+            let Some(text) = decode(&self.path.bytes) else {
                 return Vec::new();
             };
 
-            let lower_case: String = text.chars().flat_map(char::to_lowercase).collect();
-            if lower_case.eq_ignore_ascii_case(&text) {
-                vec![text]
-            } else {
-                vec![lower_case, text]
-            }
+            let texts = lower_case(&text).into_iter().chain([text]);
+            texts.map(|text| Text::new(text.into_bytes())).collect()
         })
     }
+}
+
+impl<'p> Text<'p> {
+    fn new(bytes: impl Into<Cow<'p, [u8]>>) -> Self {
+        Self {
+            bytes: bytes.into(),
+            matches: Matches::default(),
+        }
+    }
+}
+
+/// Returns the text in lower case, if that changes more than ASCII letters.
+fn lower_case(text: &str) -> Option<String> {
+    if text.is_ascii() {
+        return None;
+    }
+
+    // `str::to_lowercase` has a second form of sigma for the end of a word.
+    let mut lower_case = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_ascii() {
+            lower_case.push(character.to_ascii_lowercase());
+        } else {
+            lower_case.extend(character.to_lowercase());
+        }
+    }
+    (!lower_case.eq_ignore_ascii_case(text)).then_some(lower_case)
 }
 
 /// How closely a rule matches a path, the closest first.
@@ -88,23 +117,22 @@ pub(super) fn fit_of_host_and_path(
 
 fn fit_of_path(rule: &Rule, reading: &Reading<'_>) -> Option<Fit> {
     let matcher = &rule.matcher;
-    let is_lenient = rule.mode != Mode::Off;
 
-    if path_matches(&matcher.path, &reading.path, is_lenient) {
+    if path_matches(rule, &matcher.path, &reading.path) {
         return match &matcher.narrow_path {
-            Some(narrow) if !path_matches(narrow, &reading.path, true) => Some(Fit::Widened),
+            Some(narrow) if !path_matches(rule, narrow, &reading.path) => Some(Fit::Widened),
             Some(_) | None => Some(Fit::Direct),
         };
     }
 
     // An exact path or a prefix is written with its escapes.
-    if !is_lenient || !matches!(matcher.path, PathMatcher::Regex(_)) {
+    if rule.mode == Mode::Off || !matches!(matcher.path, PathMatcher::Regex(_)) {
         return None;
     }
     reading
         .decoded()
         .iter()
-        .any(|text| path_matches(&matcher.path, text.as_bytes(), true))
+        .any(|text| path_matches(rule, &matcher.path, text))
         .then_some(Fit::Decoded)
 }
 
@@ -135,11 +163,12 @@ fn host_matches(pattern: &HostPattern, authority: &Authority<'_>) -> bool {
     matches && port.is_none_or(|port| port == authority.port)
 }
 
-/// Whether `path` matches `matcher`. `is_lenient` ignores case and a trailing slash. Rules that are
-/// off are exemptions, so they match only as written.
-fn path_matches(matcher: &PathMatcher, path: &[u8], is_lenient: bool) -> bool {
+/// Whether `path` matches `matcher`, which is one of `rule`'s. Case and a trailing slash are
+/// ignored, but rules that are off are exemptions, so they match only as written.
+fn path_matches(rule: &Rule, matcher: &PathMatcher, path: &Text<'_>) -> bool {
+    let is_lenient = rule.mode != Mode::Off;
     let beginning = matcher.beginning().as_bytes();
-    let Some((start, rest)) = path.split_at_checked(beginning.len()) else {
+    let Some((start, rest)) = path.bytes.split_at_checked(beginning.len()) else {
         return false;
     };
 
@@ -160,8 +189,7 @@ fn path_matches(matcher: &PathMatcher, path: &[u8], is_lenient: bool) -> bool {
         PathMatcher::Prefix(prefix) => {
             !prefix.ends_with('/') || rest.starts_with(b"/") || (is_lenient && rest.is_empty())
         }
-        // The expression is anchored when it is loaded. Bytes that aren't UTF-8 are replaced rather
-        // than left uncovered: `/pay/.*` has to see `/pay/\xff`.
-        PathMatcher::Regex(regex) => regex.is_match(&String::from_utf8_lossy(path)),
+        // The expression is anchored when it is loaded.
+        PathMatcher::Regex(regex) => rule.regexes.is_match(regex, &path.bytes, &path.matches),
     }
 }
