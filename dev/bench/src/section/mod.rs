@@ -11,6 +11,7 @@ mod growth;
 mod grpc;
 mod memory;
 mod mesh;
+mod paths;
 mod peers;
 mod redis;
 mod run;
@@ -50,6 +51,7 @@ pub const ALL: &[(&str, Measure)] = &[
     ("peers", peers::measure),
     ("verdicts", verdicts::measure),
     ("growth", growth::measure),
+    ("paths", paths::measure),
     ("memory", memory::measure),
     ("callgrind", callgrind::measure),
 ];
