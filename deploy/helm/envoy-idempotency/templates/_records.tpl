@@ -49,6 +49,7 @@
 {{- define "idempotency.recordsMounts" -}}
 {{- include "idempotency.databaseMounts" . }}
 - { name: records, mountPath: /etc/idempotency, readOnly: true }
+- { name: tmp, mountPath: /tmp }
 {{- end }}
 
 {{- define "idempotency.databaseVolumes" -}}
@@ -71,6 +72,8 @@
     items:
     - path: records.json
       fieldRef: { fieldPath: "metadata.annotations['envoy-idempotency/records']" }
+{{- /* `list` sorts a long list there. It is on the node's disk, so the files don't count as the container's memory. */}}
+- { name: tmp, emptyDir: { sizeLimit: 2Gi } }
 {{- end }}
 
 {{/* Takes the root and the container's name. The configuration is one of these, so each change of it replaces the pods. */}}
@@ -79,6 +82,8 @@
 {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9001" "prometheus.io/path" "/metrics" }}
 {{- $_ := set $annotations "envoy-idempotency/records" (include "idempotency.recordsConfiguration" $root) }}
 {{- $_ := set $annotations "kubectl.kubernetes.io/default-container" (last .) }}
+{{- /* Without this, the emptyDir would keep the Cluster Autoscaler from removing the pod's node. */}}
+{{- $_ := set $annotations "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
 {{- if include "idempotency.storeHasSidecar" $root }}
   {{- /* By default a sidecar ends after 5 seconds, before the store has drained. */}}
   {{- $_ := set $annotations "proxy.istio.io/config" (toJson (dict "terminationDrainDuration" "30s" "holdApplicationUntilProxyStarts" true)) }}

@@ -362,6 +362,30 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
     }
 }
 
+/// `list` sorts a long list in /tmp, and the container's root is read-only.
+#[test]
+fn the_store_has_a_bounded_temporary_folder_that_does_not_count_as_its_memory() {
+    for values in ["{}", ON_POSTGRES] {
+        let rendered = resources("istio-gateway", values);
+        let pod = pod_of(&rendered, "Deployment");
+        let last = |list: &Value| list.as_array().unwrap().last().unwrap().clone();
+
+        assert_eq!(
+            last(&pod["spec"]["containers"][0]["volumeMounts"]),
+            json!({"name": "tmp", "mountPath": "/tmp"})
+        );
+        assert_eq!(
+            last(&pod["spec"]["volumes"]),
+            json!({"name": "tmp", "emptyDir": {"sizeLimit": "2Gi"}})
+        );
+        let annotations = &pod["metadata"]["annotations"];
+        assert_eq!(
+            annotations["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"],
+            "tmp"
+        );
+    }
+}
+
 /// Each Secret of `ON_POSTGRES` is mounted in a folder of its own.
 fn assert_each_secret_is_mounted(pod: &Value) {
     let store = &pod["containers"][0];
