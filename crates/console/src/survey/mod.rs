@@ -206,14 +206,15 @@ fn findings_to_follow(
     if let Some(old) = outdated
         && old.tally.listed.is_used_up()
     {
-        return sequel::can_follow(query, query, old).then(|| old.clone());
+        return sequel::can_follow(query, query, old.slow_scan_end()).then(|| old.clone());
     }
 
     surveys.iter().rev().find_map(|survey| {
         let earlier = survey.query.as_ref()?;
         let findings = survey.findings();
         let is_newer = outdated.is_none_or(|old| findings.began_ms > old.began_ms);
-        (is_newer && sequel::can_follow(query, earlier, &findings)).then(|| findings.clone())
+        (is_newer && sequel::can_follow(query, earlier, findings.slow_scan_end()))
+            .then(|| findings.clone())
     })
 }
 

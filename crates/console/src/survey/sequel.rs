@@ -1,20 +1,20 @@
 //! Fills a page of a list from what the scan for an earlier page has found. In a large Redis,
 //! another scan would take minutes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use idempotency_records::Error;
 use idempotency_records::record::Found;
 
 use super::query::Query;
 use super::tally::{MAX_MATCHES, Shortlist};
-use super::walk::Findings;
 
 /// For how long after its end a scan fills further pages. They say when it began.
 const MAX_AGE: Duration = Duration::from_secs(600);
 
-/// Whether the `findings` of the `earlier` query can fill the page of `query`.
-pub fn can_follow(query: &Query, earlier: &Query, findings: &Findings) -> bool {
+/// Whether the findings of the `earlier` query can fill the page of `query`. `scan_end` is `None`
+/// if their scan still runs, or was so quick that it may as well be repeated.
+pub fn can_follow(query: &Query, earlier: &Query, scan_end: Option<Instant>) -> bool {
     let same_page = Query {
         paging: query.paging.clone(),
         ..earlier.clone()
@@ -24,9 +24,7 @@ pub fn can_follow(query: &Query, earlier: &Query, findings: &Findings) -> bool {
     query.filter.admits_only_open()
         && same_page == *query
         && earlier.paging.is_at_or_before(&query.paging)
-        && findings
-            .slow_scan_end()
-            .is_some_and(|end| end.elapsed() < MAX_AGE)
+        && scan_end.is_some_and(|end| end.elapsed() < MAX_AGE)
 }
 
 /// Returns the page of `query`, with the records that `earlier` knows as `read` finds them. Returns
