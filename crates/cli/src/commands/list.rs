@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use idempotency::record::Reason;
 use idempotency_options::parse_duration;
+use idempotency_records::clock;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::{Completed, Outline, Selection, pasted};
 use idempotency_records::seal::reveal_labels;
@@ -238,6 +239,7 @@ fn search(
 struct Listing<'a> {
     args: &'a Args,
     output: &'a Output,
+    began: Instant,
     records: Sorted,
     groups: Groups,
     listed: usize,
@@ -257,6 +259,7 @@ impl<'a> Listing<'a> {
         Self {
             args,
             output,
+            began: clock::now(),
             records: Sorted::new(order, args.limit),
             groups: Groups::new(),
             listed: 0,
@@ -295,7 +298,7 @@ impl<'a> Listing<'a> {
     }
 
     /// Counts a record, and keeps it for the list or adds it to its group of the summary.
-    fn add(&mut self, record: Found) -> Result<(), Failure> {
+    fn add(&mut self, mut record: Found) -> Result<(), Failure> {
         self.listed += 1;
         if self.args.summary {
             self.add_to_group(&record.state, &record.rule, record.age);
@@ -305,6 +308,9 @@ impl<'a> Listing<'a> {
         let format = if self.args.object || self.output.json {
             list_output::json_line
         } else {
+            // A scan can take minutes. Ages as of its start are in the order of the rows.
+            let since_start = Duration::from_secs(self.began.elapsed().as_secs());
+            record.age = record.age.saturating_sub(since_start);
             list_output::table_line
         };
         self.records.add(&record, format).map_err(|error| {
