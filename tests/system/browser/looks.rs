@@ -90,6 +90,10 @@ pub async fn check(browser: &Browser, name: &str) {
 
 /// Writes the current page to a file of the documents.
 pub async fn publish(browser: &Browser, path: &str) {
+    // The picture is taller than the window, so sticky buttons would cover a row in its middle.
+    browser
+        .run("document.querySelectorAll('.in-sight').forEach(bar => bar.style.position = 'static')")
+        .await;
     screenshot(
         browser,
         &show(browser, "light", DESKTOP).await,
