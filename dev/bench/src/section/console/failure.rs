@@ -11,7 +11,6 @@ use std::{fs, thread};
 use idempotency::config::RecordFormat;
 use serde_json::{Value, json};
 
-use testkit::envoy::config::repository;
 use testkit::record::{self, PREFIX};
 use testkit::{Console, Operator, Process, RawReply, RawService, RedisServer, hints};
 
@@ -58,9 +57,7 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
         hints::append(&stock.servers.primaries(), &stock.failed_keys());
     }
 
-    let new =
-        text("NEW_COMMAND").map_or_else(|| repository().join("dist/idempotency"), PathBuf::from);
-    let mut commands = vec![("", new)];
+    let mut commands = vec![("", super::program())];
     commands.extend(text("OLD_COMMAND").map(|old| ("old_", PathBuf::from(old))));
 
     let mut stores = json!({});
@@ -98,9 +95,7 @@ fn watch(program: &Path, stock: &Stock, first: u64) -> Fallible<Waits> {
     let primaries = stock.servers.primaries();
     let command = |subcommand| {
         let mut command = Command::new(program);
-        command
-            .args([subcommand, "--redis", &primaries[0].url()])
-            .args((primaries.len() > 1).then_some("--cluster"));
+        command.arg(subcommand).args(stock.servers.options());
         command
     };
 

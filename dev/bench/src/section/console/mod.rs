@@ -1,11 +1,13 @@
-//! The console on a million records: how long an operator waits, and what that costs Redis. The
-//! three stores are measured side by side, since their consoles mostly wait.
+//! The console and the record commands on a million records: how long an operator waits, and what
+//! that costs Redis. The three consoles are measured side by side, since they mostly wait.
 
+mod commands;
 pub mod failure;
 mod share;
 mod stock;
 mod tab;
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
 use std::thread::{self, ScopedJoinHandle};
@@ -23,7 +25,7 @@ use testkit::{Console, unique_key};
 use self::stock::{Servers, Stock};
 use self::tab::Tab;
 use crate::turns::round;
-use crate::{Bench, Fallible, number, wait};
+use crate::{Bench, Fallible, number, text, wait};
 
 /// How long the other surveys are watched after the search for a record ID, to which they give way.
 const AFTERWARDS: Duration = Duration::from_secs(15);
@@ -36,8 +38,8 @@ struct Waits {
 
 pub fn measure(_: &Bench) -> Fallible<Value> {
     let records = u64::from(number("RECORDS", 1_000_000)?);
-    if records < 1_000 {
-        return Err("RECORDS: at least 1000, so that each state occurs".into());
+    if records < 20_000 {
+        return Err("RECORDS: at least 20000, so that each state occurs".into());
     }
 
     let began = Instant::now();
@@ -67,21 +69,35 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
             .map(join)
     });
     let mut stores = json!({});
-    for ((name, _), figures) in stocks.iter().zip(figures) {
+    for ((name, stock), figures) in stocks.iter().zip(figures) {
         stores[name] = figures.map_err(|error| format!("{name}: {error}"))?;
+        for (figure, value) in commands::blocked_payments(&program(), stock)? {
+            stores[name][figure] = value;
+        }
     }
-
     print(&stores);
-    Ok(json!({"records": records, "window_seconds": share::WINDOW, "stores": stores}))
+
+    let list_memory = commands::memory(&program(), &stocks[0].1)?;
+    drop(stocks);
+    Ok(json!({
+        "records": records,
+        "window_seconds": share::WINDOW,
+        "stores": stores,
+        "list_memory": list_memory,
+        "growth": commands::growth(&program(), records / 20)?,
+    }))
+}
+
+/// The command to measure.
+fn program() -> PathBuf {
+    text("NEW_COMMAND").map_or_else(|| repository().join("dist/idempotency"), PathBuf::from)
 }
 
 /// Starts a console, and uses it.
 fn visit(stock: &Stock) -> Fallible<Value> {
     let primaries = stock.servers.primaries();
-    let mut command = Command::new(repository().join("dist/idempotency"));
-    command
-        .args(["console", "--redis", &primaries[0].url()])
-        .args((primaries.len() > 1).then_some("--cluster"));
+    let mut command = Command::new(program());
+    command.arg("console").args(stock.servers.options());
     let console = Console::start(command);
     let operator = wait(Operator::sign_in(console.url()));
     let servers: Vec<u32> = primaries.iter().map(|primary| primary.pid()).collect();

@@ -44,6 +44,15 @@ impl Servers {
         Self::Cluster(wait(RedisCluster::start(&[])))
     }
 
+    /// The options that lead the command to these servers.
+    pub fn options(&self) -> Vec<String> {
+        let mut options = vec!["--redis".to_owned(), self.primaries()[0].url()];
+        if matches!(self, Self::Cluster(_)) {
+            options.push("--cluster".to_owned());
+        }
+        options
+    }
+
     /// In the order of their slots.
     pub fn primaries(&self) -> Vec<&RedisServer> {
         match self {

@@ -52,7 +52,7 @@ impl<'a> Tab<'a> {
         self.page = load(self.operator, &format!("{}&poll=", self.path));
     }
 
-    fn open(operator: &'a Operator, path: String) -> Self {
+    pub fn open(operator: &'a Operator, path: String) -> Self {
         let opened = Instant::now();
         Self {
             page: load(operator, &path),
