@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::collections::HashMap;
 
-use idempotency::config::{Config, HostPattern, Mode, Rule};
+use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
 
 use super::path_set::{PathSet, Shared};
 use super::trie::{Hosts, Trie};
@@ -87,6 +87,11 @@ fn names_host(rule: &Rule, host: &str) -> bool {
 pub trait Precedence {
     /// Whether an earlier route may take this request.
     fn takes_request(&self, _method: &str, _path: &str) -> bool {
+        false
+    }
+
+    /// Whether one earlier route takes all these paths; `false` if that is not certain.
+    fn takes_paths(&self, _method: &str, _paths: &PathSet) -> bool {
         false
     }
 
@@ -302,12 +307,7 @@ impl<'c> RuleSet<'c> {
             ));
         }
 
-        let reaches_route = |path: &str| {
-            methods
-                .iter()
-                .any(|method| !before.takes_request(method, path))
-        };
-        if self.any_shared_path(route, candidate, &path, reaches_route) {
+        if self.any_path_reaches(route, candidate, &path, &methods, before) {
             return Overlap::Yes;
         }
 
@@ -316,16 +316,22 @@ impl<'c> RuleSet<'c> {
         ))
     }
 
-    /// Searches for a path that the route shares with the rule and that passes `test`. It tries
-    /// `sample`, which is a shared path, then a few longer ones, and last the automata. `false`
-    /// means only that none was found.
-    fn any_shared_path(
+    /// Searches for a path that the route shares with the rule and that no earlier route takes. It
+    /// tries `sample`, which is a shared path, then a few longer ones, and last the automata.
+    /// `false` means only that none was found.
+    fn any_path_reaches(
         &self,
         route: &Requests,
         candidate: &IndexedRule,
         sample: &str,
-        test: impl Fn(&str) -> bool,
+        methods: &[&String],
+        before: &impl Precedence,
     ) -> bool {
+        let test = |path: &str| {
+            methods
+                .iter()
+                .any(|method| !before.takes_request(method, path))
+        };
         if test(sample) {
             return true;
         }
@@ -342,10 +348,19 @@ impl<'c> RuleSet<'c> {
 
         let earlier_searches = self.searches.get();
         self.searches.set(earlier_searches + 1);
-        earlier_searches < MAX_SEARCHES
-            && route
-                .paths
-                .shares_written_path(&candidate.rule.matcher.path, test)
+        if earlier_searches >= MAX_SEARCHES {
+            return false;
+        }
+
+        // Often a rule has its own route, and this is the catch-all behind it. A search would then
+        // run until its limit. For a regex, this question costs as much as the search.
+        let matcher = &candidate.rule.matcher.path;
+        let written = PathSet::from_rule_as_written(matcher);
+        let is_taken = !matches!(matcher, PathMatcher::Regex(_))
+            && methods
+                .iter()
+                .all(|method| before.takes_paths(method, &written));
+        !is_taken && route.paths.shares_path_where(&written, test)
     }
 
     /// Whether an earlier, unwanted rule gets all requests with this method that the route shares

@@ -107,6 +107,18 @@ impl<'a> PathSet<'a> {
         Self::from_literals(literals, true)
     }
 
+    /// Builds the set of a rule's paths in the rule's own spelling.
+    pub(crate) fn from_rule_as_written(matcher: &'a PathMatcher) -> Self {
+        match matcher {
+            PathMatcher::Regex(regex) => {
+                Self::from_route(RoutePath::Regex(as_written(regex.as_str())), false)
+            }
+            PathMatcher::Any | PathMatcher::Exact(_) | PathMatcher::Prefix(_) => {
+                Self::from_exemption(matcher)
+            }
+        }
+    }
+
     /// Builds the set of paths that a rule in mode `off` exempts. Such a rule matches only as it is
     /// written, with no allowance for case or the last slash.
     pub(crate) fn from_exemption(matcher: &'a PathMatcher) -> Self {
@@ -305,23 +317,9 @@ impl<'a> PathSet<'a> {
         }
     }
 
-    /// Whether the set has a path of the rule, in the rule's own spelling, that passes the test;
-    /// `false` if that is not certain.
-    pub(crate) fn shares_written_path(
-        &self,
-        rule: &PathMatcher,
-        test: impl Fn(&str) -> bool,
-    ) -> bool {
-        let written = match rule {
-            PathMatcher::Regex(regex) => {
-                PathSet::from_route(RoutePath::Regex(as_written(regex.as_str())), false)
-            }
-            PathMatcher::Any | PathMatcher::Exact(_) | PathMatcher::Prefix(_) => {
-                PathSet::from_exemption(rule)
-            }
-        };
-
-        match (self.automaton(), written.automaton()) {
+    /// Whether the set has a path of `rule` that passes the test; `false` if that is not certain.
+    pub(crate) fn shares_path_where(&self, rule: &PathSet, test: impl Fn(&str) -> bool) -> bool {
+        match (self.automaton(), rule.automaton()) {
             (Some(route), Some(rule)) => {
                 matches!(route.shared_path_where(rule, false, test), Ok(Some(_)))
             }

@@ -73,12 +73,7 @@ pub fn routes_for_method<'m>(table: impl Into<RouteTable<'m>>, method: &'m str) 
         let is_readable =
             headers.all(|header| header.name() != ":method" || header.to_regex().is_some());
 
-        let paths = &visited.requests.paths;
-        let is_taken_earlier = visited
-            .host
-            .has_earlier(&paths.sample_outlines(), |earlier| {
-                earlier.has_method(method) && earlier.paths.includes(paths)
-            });
+        let is_taken_earlier = visited.host.takes_paths(method, &visited.requests.paths);
         if is_readable && visited.has_method(method) && !is_taken_earlier {
             routes.push(route);
         }
@@ -291,6 +286,12 @@ impl Precedence for VisitedHost<'_, '_> {
             earlier.has_method(method) && earlier.paths.contains(path) != Some(false)
         };
         self.has_earlier(&[Outline::from_text(path, false)], takes)
+    }
+
+    fn takes_paths(&self, method: &str, paths: &PathSet) -> bool {
+        self.has_earlier(&paths.sample_outlines(), |earlier| {
+            earlier.has_method(method) && earlier.paths.includes(paths)
+        })
     }
 
     fn takes_hosts(&self, hosts: &Hosts) -> bool {

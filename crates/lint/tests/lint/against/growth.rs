@@ -162,3 +162,35 @@ fn a_safe_matcher_is_searched_once_and_hides_no_other() {
         assert_eq!(check_listeners(vec![safe.clone(), skipping]).1, 1);
     }
 }
+
+/// The allocations of checking 20 rules, each with its own route, and then `last` routes for `/`.
+fn check_own_routes(last: usize) -> usize {
+    let mut rules = Vec::new();
+    let mut list = Vec::new();
+    for number in 0..20 {
+        let prefix = format!("/r{number}/");
+        let matcher = json!({ "path": { "prefix": prefix } });
+        rules.push(json!({ "name": format!("r{number}"), "match": matcher, "scope": "shared" }));
+        list.push(route(&prefix, None));
+    }
+    list.extend(vec![route("/", None); last]);
+
+    let bootstrap = bootstrap_with_rules(&rules, &[], &json!({ "route_config": routes(&list) }));
+    let file = File {
+        name: "envoy.json".to_owned(),
+        bytes: bootstrap.to_string().into_bytes(),
+    };
+
+    let before = ALLOCATIONS.get();
+    findings(file).unwrap();
+    ALLOCATIONS.get() - before
+}
+
+#[test]
+fn a_catch_all_behind_the_routes_of_the_rules_adds_little_work() {
+    let without = check_own_routes(0);
+    let with = check_own_routes(1);
+
+    println!("{without}, then {with}");
+    assert!(with < 2 * without, "{without}, then {with}");
+}
