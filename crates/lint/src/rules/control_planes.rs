@@ -39,6 +39,13 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
         }
     }
 
+    if !on_istio.is_empty() {
+        istio::list_unread_fields(&index, report);
+    }
+    if !on_envoy_gateway.is_empty() {
+        envoy_gateway::list_unread_fields(&index, report);
+    }
+
     // One filter may protect a route that leads around another, so these checks need them all.
     let mut protections = Vec::new();
     for (filter, config, proxies) in &on_istio {

@@ -27,6 +27,7 @@ use super::mesh::{drain, hosts, routes};
 use crate::report::Report;
 
 pub use self::patch_names::check as check_patch_names;
+pub use self::unread::check_shared as list_unread_fields;
 
 /// A gateway routes by the host, unlike a sidecar.
 const ACCEPTS_ANY_HOST: bool = false;
@@ -49,7 +50,7 @@ pub fn check_filter<'m>(
 
     policies::check(index, &attachment, filter, config, report);
     patches::check(index, &attachment, report);
-    unread::check(index, policy, report);
+    unread::check(policy, report);
     hosts::check(filter, config, ACCEPTS_ANY_HOST, report);
     jwt::check(index, &attachment, filter, config, report);
     envoy_proxy::check(index, &attachment, &settings, filter, config, report);

@@ -12,9 +12,14 @@ use crate::rules::mesh::unread::{list_foreign_api, list_unchecked, list_unchecke
 
 const DOMAIN: &str = "gateway.envoyproxy.io";
 
-pub fn check(index: &Index<'_>, loader: EnvoyExtensionPolicy<'_>, report: &mut Report) {
-    list_unchecked_settings(index, ENVOY_GATEWAY, DOMAIN, EnvoyProxy::KIND, report);
+/// Lists those of one filter's policy.
+pub fn check(loader: EnvoyExtensionPolicy<'_>, report: &mut Report) {
     list_foreign_api(**loader, DOMAIN, report);
+}
+
+/// Lists those of the resources that all filters share.
+pub fn check_shared(index: &Index<'_>, report: &mut Report) {
+    list_unchecked_settings(index, ENVOY_GATEWAY, DOMAIN, EnvoyProxy::KIND, report);
     list_unknown_targets(index, report);
 
     for policy in index.all::<EnvoyPatchPolicy>() {

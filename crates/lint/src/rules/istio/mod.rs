@@ -26,6 +26,7 @@ use super::mesh::{drain, hosts, routes};
 use crate::report::Report;
 
 pub use self::listeners::check_waypoint_context;
+pub use self::unread::check_shared as list_unread_fields;
 
 const DRAIN: drain::Texts = drain::Texts {
     default: "Istio stops Envoy 5 s after the drain begins",
@@ -59,7 +60,7 @@ pub fn check_filter<'m>(
         targets::check(index, resource, report);
     }
 
-    unread::check(index, &proxies, report);
+    unread::check(&proxies, report);
     waypoint::check(index, &proxies, filter, config, report);
     hosts::check(filter, config, proxies.accepts_any_host(), report);
     detached::check(index, &proxies, config, report);

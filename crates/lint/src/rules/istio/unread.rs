@@ -11,9 +11,14 @@ use crate::rules::mesh::unread::{
 
 const DOMAIN: &str = "istio.io";
 
-pub fn check(index: &Index<'_>, proxies: &Proxies<'_, '_>, report: &mut Report) {
-    let loader = proxies.resource;
+/// Lists those of the resources that all filters share.
+pub fn check_shared(index: &Index<'_>, report: &mut Report) {
     list_unchecked_settings(index, NETWORKING, DOMAIN, "no kind", report);
+}
+
+/// Lists those of one filter's resource and workloads.
+pub fn check(proxies: &Proxies<'_, '_>, report: &mut Report) {
+    let loader = proxies.resource;
     list_unknown_fields(*loader, LOADER, report);
     list_foreign_api(*loader, DOMAIN, report);
     if loader.has_revision() {

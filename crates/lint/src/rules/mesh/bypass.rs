@@ -22,7 +22,8 @@ pub struct Protection<'a, 'm> {
     pub filter: &'a Filter,
     pub config: &'a Config,
     pub target_proxies: TargetProxies<'a, 'm>,
-    /// The entries that may take the paths of its enforced rules.
+    /// The entries that may take the paths of its enforced rules. Empty for sidecars, since no route
+    /// leads around those.
     pub entries: Vec<RouteEntry<'m>>,
 }
 
@@ -89,11 +90,17 @@ impl<'a, 'm> Protection<'a, 'm> {
         config: &'a Config,
         target_proxies: TargetProxies<'a, 'm>,
     ) -> Self {
+        let entries = if target_proxies.routes_by_host() || target_proxies.is_waypoint() {
+            covered_entries(index, config, &RuleSet::enforced(config))
+        } else {
+            Vec::new()
+        };
+
         Self {
             filter,
             config,
             target_proxies,
-            entries: covered_entries(index, config, &RuleSet::enforced(config)),
+            entries,
         }
     }
 
