@@ -104,6 +104,8 @@ pub struct Inserted {
     pub warnings: Vec<Diagnostic>,
     /// The findings of those `warnings` that stop a set-up until the user accepts them.
     pub unaccepted: Vec<Finding>,
+    /// The address of the result's admin interface.
+    pub admin_address: Option<Node>,
 }
 
 /// Returns the bootstrap in `file` with the filter added.
@@ -174,9 +176,10 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
 
     advice::warn_of_rules(insertion.filter.config, filter.is_native, &mut warnings);
 
+    let checked = validation::check(&file.name, &printed, insertion.allowed)?;
     let mut bypass_lines = Vec::new();
     let mut unaccepted = Vec::new();
-    for (finding, warning) in validation::check(&file.name, &printed, insertion.allowed)? {
+    for (finding, warning) in checked.warnings {
         bypass_lines.extend(warning.line.filter(|_| finding.code == Code::Bypassed));
         if finding.needs_acceptance {
             unaccepted.push(validation::in_users_file(&finding, &file.name, &warning));
@@ -204,6 +207,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         changes,
         warnings: warnings.into_sorted(),
         unaccepted,
+        admin_address: checked.admin_address,
     })
 }
 

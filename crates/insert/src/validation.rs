@@ -1,9 +1,9 @@
 //! Validates the result, and words the findings for the user's own file.
 
 use idempotency::config::buffer_warning;
-use idempotency_lint::{Code, Finding, Severity, findings, is_allowed};
+use idempotency_lint::{Code, Finding, Severity, findings_in, is_allowed};
 use idempotency_manifest::edit::Printed;
-use idempotency_manifest::{File, Span};
+use idempotency_manifest::{File, Node, Set, Span};
 
 use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_in_bootstrap;
@@ -17,22 +17,23 @@ const UNSAFE_CODES: [Code; 4] = [
     Code::UpgradeFilters,
 ];
 
-/// Runs the checks of `validate` on the printed result, and returns its warnings with their
-/// findings. Refuses the result if it has an error, or a warning in `UNSAFE_CODES`, also an
-/// `allowed` one.
-pub fn check(
-    name: &str,
-    printed: &Printed,
-    allowed: &[String],
-) -> Result<Vec<(Finding, Diagnostic)>, Error> {
-    let file = File {
+/// What the checks have found in a result that they accept.
+pub struct Checked {
+    pub warnings: Vec<(Finding, Diagnostic)>,
+    pub admin_address: Option<Node>,
+}
+
+/// Runs the checks of `validate` on the printed result. Refuses the result if it has an error, or a
+/// warning in `UNSAFE_CODES`, also an `allowed` one.
+pub fn check(name: &str, printed: &Printed, allowed: &[String]) -> Result<Checked, Error> {
+    let set = Set::from_file(File {
         name: name.to_owned(),
         bytes: printed.text.clone().into_bytes(),
-    };
+    })?;
     let mut errors = Vec::new();
     let mut warnings = Vec::new();
 
-    for finding in findings(file)? {
+    for finding in findings_in(&set) {
         // The loader's warning about Envoy's buffer is moot: `limits::raise` has made it large
         // enough.
         let is_about_buffer = finding.message == buffer_warning("").message;
@@ -53,7 +54,14 @@ pub fn check(
         return Err(Error::Refused(errors));
     }
 
-    Ok(warnings)
+    let admin_address = set
+        .groups
+        .into_iter()
+        .find_map(|group| group.manifest.admin_address);
+    Ok(Checked {
+        warnings,
+        admin_address,
+    })
 }
 
 /// The finding at the line of the user's file that its `warning` has.
@@ -62,8 +70,7 @@ pub fn in_users_file(finding: &Finding, name: &str, warning: &Diagnostic) -> Fin
     finding.span = Span::NONE;
 
     if let Some(line) = warning.line {
-        finding.span.line = line;
-        finding.message = format!("{name}: line {line}: {}", finding.single_message());
+        finding.move_to(name, line);
     }
     finding
 }

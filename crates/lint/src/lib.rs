@@ -48,7 +48,7 @@ pub use crate::report::acceptance::{accepting_comment, how_to_accept};
 pub use crate::report::allow::{ChangeComments, allowed_by_comments, allowed_warnings, is_allowed};
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
-pub use crate::report::{Finding, Severity};
+pub use crate::report::{Finding, Severity, repeats};
 pub use crate::rules::change;
 pub use crate::rules::config::{rule_warnings, run_warnings};
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
@@ -147,19 +147,23 @@ pub fn validate_with(
 /// Checks a single file that is held in memory. Returns its findings, without those that its
 /// comments allow.
 pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
-    let set = Set::from_file(file)?;
+    Ok(findings_in(&Set::from_file(file)?))
+}
+
+/// Like [`findings`], for a caller that needs the parsed file too.
+pub fn findings_in(set: &Set) -> Vec<Finding> {
     let reports = set
         .groups
         .iter()
-        .map(|group| check_group(&set, group, None))
+        .map(|group| check_group(set, group, None))
         .collect();
 
-    let outcome = Outcome::new(&set, reports, &[], ChangeComments::Apply);
-    Ok(outcome
+    let outcome = Outcome::new(set, reports, &[], ChangeComments::Apply);
+    outcome
         .files
         .into_iter()
         .flat_map(|file| file.findings)
-        .collect())
+        .collect()
 }
 
 /// What a new file does to the retries of earlier requests.
@@ -235,6 +239,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
 
     let mut loaded = Vec::new();
     let mut safe_matchers = matcher::SafeMatchers::default();
+    let mut checked_clusters = client_choices::CheckedClusters::default();
     for filter in &manifest.filters {
         let Some(config) = loader::load(filter, completed, &mut report) else {
             report.add_unchecked("all around a configuration with errors");
@@ -254,7 +259,13 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
         routes::check(manifest, filter, &config, &mut report);
         reroute::check(manifest, filter, &config, &mut report);
         changed_requests::check(manifest, filter, &config, &mut report);
-        client_choices::check(manifest, filter, &config, &mut report);
+        client_choices::check(
+            manifest,
+            filter,
+            &config,
+            &mut checked_clusters,
+            &mut report,
+        );
         if let Some(redis) = config.redis() {
             link::check(manifest, filter, redis, &mut report);
             service::check(manifest, filter, redis, &mut report);

@@ -232,3 +232,71 @@ fn equal_messages_are_grouped_in_text_but_not_in_json() {
     assert_eq!(count("changes", detached), 10);
     assert_eq!(count("findings", "\"changed-scope\""), 5);
 }
+
+#[test]
+fn validate_groups_equal_findings_in_text_but_not_in_json() {
+    let folder = five_listeners();
+    folder.protect_offline().expect(0, "");
+
+    let checked = folder
+        .run("validate protected.yaml")
+        .expect(0, "found 5 filters: idempotency\n")
+        .expect(0, "the same applies to 4 more places, such as b, c, d\n")
+        .expect(0, "the same applies to 4 more places, such as line ");
+    for code in ["[idle-connections]", "[path-normalization]"] {
+        assert_eq!(checked.out.matches(code).count(), 1, "{checked:?}");
+    }
+
+    let report = folder.run("validate protected.yaml --json").json();
+    let findings = report["files"][0]["findings"].to_string();
+    assert_eq!(findings.matches("\"idle-connections\"").count(), 5);
+}
+
+#[test]
+fn equal_refusals_are_grouped() {
+    let folder = five_listeners();
+    let mut by_header = folder.text("envoy.yaml");
+    for name in ["a", "b", "c", "d", "e"] {
+        let cluster = format!(r#""cluster": "{name}""#);
+        by_header = by_header.replace(&cluster, r#""cluster_header": "x-to""#);
+    }
+    folder.0.put("envoy.yaml", &by_header);
+
+    let refused = folder.protect_offline().expect(
+        exit::REFUSED,
+        "the same applies to 4 more places, such as line ",
+    );
+    assert_eq!(
+        refused.err.matches("[cluster-header]").count(),
+        1,
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn equal_findings_that_need_acceptance_are_grouped() {
+    let folder = five_listeners();
+    let script =
+        "function envoy_on_request(handle) handle:headers():replace(':path', os.date()) end";
+    let lua = json!({"name": "lua", "typed_config": {
+        "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
+        "default_source_code": {"inline_string": script},
+    }});
+    let bootstrap = folder.text("envoy.yaml");
+    let with_lua = bootstrap.replace("\"http_filters\": [", &format!("\"http_filters\": [{lua},"));
+    folder.0.put("envoy.yaml", &with_lua);
+
+    let init = "init - --envoy envoy.yaml --store embedded --scope shared --path /payments \
+        --listener a --listener b --listener c --listener d --listener e";
+    for command in ["protect --offline", init] {
+        let stopped = folder.run(command).expect(
+            exit::FINDINGS,
+            "the same applies to 4 more places, such as line ",
+        );
+        assert_eq!(
+            stopped.err.matches("[request-changed]").count(),
+            1,
+            "{stopped:?}"
+        );
+    }
+}

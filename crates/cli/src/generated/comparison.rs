@@ -1,13 +1,14 @@
 //! Compares a generated file with the one that it replaces, and with those of `--against`.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
+use idempotency_lint::repeats::group_findings;
 use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_file, is_allowed};
 use idempotency_manifest::{File, InputError, Span};
 use serde_json::{Map, Value, json};
 
-use super::repeats;
 use super::text::{has_content, is_same_place};
 use crate::acceptance::{self, Acceptance};
 use crate::exit::{Exit, Failure};
@@ -186,11 +187,9 @@ impl Comparison {
         }
 
         // Each listener has its own finding about a rule, with the same text.
-        let findings = Vec::from_iter(&self.findings);
-        let is_error = |finding: &Finding| finding.severity == Severity::Error;
-        for group in repeats::group(&findings, |finding| (is_error(finding), finding.describe())) {
-            let text = group.first.describe() + &group.describe_others(|_| None);
-            if is_error(group.first) {
+        for group in group_findings(&self.findings) {
+            let text = group.describe();
+            if group.first.severity == Severity::Error {
                 output.print_error(&error_line(text));
             } else {
                 output.warn(&text);
@@ -239,13 +238,15 @@ impl Comparison {
     }
 
     fn add_findings(&mut self, findings: Vec<Finding>, explain: impl Fn(&mut Finding)) {
+        let mut known: HashSet<_> = self.findings.iter().map(Finding::identity).collect();
+
         for mut finding in findings {
-            let is_same = |known: &Finding| known.identity() == finding.identity();
-            if self.findings.iter().any(is_same) {
+            if known.contains(&finding.identity()) {
                 continue;
             }
 
             explain(&mut finding);
+            known.insert(finding.identity());
             self.findings.push(finding);
         }
     }

@@ -1,9 +1,9 @@
 //! Adds the filter to a user's bootstrap, and says what else is different in the result.
 
 use idempotency_insert::{Diagnostic, Error, Inserted, Insertion};
+use idempotency_lint::repeats;
 use idempotency_manifest::File;
 
-use super::repeats;
 use crate::exit::Failure;
 use crate::output::Output;
 
@@ -17,9 +17,10 @@ pub fn failure(error: Error, name: &str) -> Failure {
         Error::Input(error) => error.into(),
         Error::Choice(message) => Failure::usage(format!("{name}: {message}")),
         Error::Refused(diagnostics) => {
-            let lines: Vec<_> = diagnostics
+            let groups = repeats::group(&Vec::from_iter(&diagnostics), |refusal| &refusal.message);
+            let lines: Vec<_> = groups
                 .iter()
-                .map(|diagnostic| format!("{name}: {diagnostic}"))
+                .map(|group| format!("{name}: {}{}", group.first, group.describe_others(place)))
                 .collect();
             Failure::refused(lines.join("\n"))
         }

@@ -10,6 +10,5 @@ pub mod comparison;
 pub mod insertion;
 pub mod link;
 pub mod protected;
-mod repeats;
 pub mod store;
 pub mod text;

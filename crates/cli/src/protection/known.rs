@@ -50,10 +50,8 @@ impl Known {
 
         // Each known finding stands for one, so that a further listener with the same flaw counts.
         for finding in of_file {
-            match unmatched
-                .iter()
-                .position(|known| *known == identity(finding))
-            {
+            let wanted = identity(finding);
+            match unmatched.iter().position(|known| *known == wanted) {
                 Some(index) => drop(unmatched.swap_remove(index)),
                 None => new.push(finding.clone()),
             }

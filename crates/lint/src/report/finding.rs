@@ -6,7 +6,7 @@ use serde::{Serialize, Serializer};
 
 use crate::codes::Code;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     Error,
@@ -45,6 +45,9 @@ pub struct Finding {
     /// itself what its user must accept.
     #[serde(skip)]
     pub(crate) validate_advice: &'static str,
+    /// Whether `message` begins with a file and a line.
+    #[serde(skip)]
+    pub(super) is_line_in_message: bool,
     /// The beginning of `message`, which says what is wrong.
     #[serde(skip)]
     problem: String,
@@ -84,6 +87,7 @@ impl Finding {
             needs_acceptance: false,
             suspected_code: None,
             validate_advice: "",
+            is_line_in_message: false,
         }
     }
 
@@ -95,6 +99,18 @@ impl Finding {
         let mut finding = Self::new(Severity::Warning, Code::Config, at, message, String::new());
         finding.rule = rule.map(|rule| rule.name.clone());
         finding
+    }
+
+    /// Moves the finding to a line of `file`, and begins its message with that place.
+    pub fn move_to(&mut self, file: &str, line: usize) {
+        self.span = Span { file: None, line };
+        self.message = format!("{file}: line {line}: {}", self.single_message());
+        self.is_line_in_message = true;
+    }
+
+    /// Such as `line 12`.
+    pub fn line_name(&self) -> Option<String> {
+        self.span.known_line().map(|line| format!("line {line}"))
     }
 
     pub(super) fn with_doubt(mut self, doubt: &str) -> Self {

@@ -12,6 +12,7 @@ pub mod explain;
 mod finding;
 pub mod outcome;
 pub mod print;
+pub mod repeats;
 mod summary;
 
 use std::collections::{BTreeSet, HashSet};

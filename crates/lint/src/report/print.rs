@@ -1,5 +1,6 @@
 //! Writes reports as text or JSON.
 
+use std::collections::HashSet;
 use std::fmt::Write as _;
 
 use anstyle::Style;
@@ -7,6 +8,7 @@ use idempotency_manifest::{Manifest, NodeAtPath, Set, Span};
 use serde_json::json;
 
 use super::outcome::{FileOutcome, Outcome};
+use super::repeats::{Group, group, group_findings};
 use super::{Finding, Severity};
 
 /// The styles of the text. The default has none.
@@ -143,20 +145,23 @@ fn file_to_text(file: &FileOutcome, strict: bool, styles: &Styles) -> String {
     let mut text = String::new();
     write_heading(&mut text, file, styles);
 
-    for finding in &file.findings {
-        write_finding(&mut text, finding, styles);
+    for group in group_findings(&file.findings) {
+        write_findings(&mut text, &group, styles);
     }
 
+    let mut capacities = Vec::new();
     for filter in &file.filters {
         if let Some(rate) = filter.sustained_keys_per_second
             && let Some(note) = &filter.capacity_note
         {
-            let _ = writeln!(
-                text,
+            capacities.push(format!(
                 "{}: the embedded store sustains {rate:.1} new keys per second {note}",
                 file.name
-            );
+            ));
         }
+    }
+    for group in group(&Vec::from_iter(&capacities), |line| line) {
+        let _ = writeln!(text, "{}{}", group.first, group.describe_others(|_| None));
     }
 
     let _ = writeln!(text, "{}: {}", file.name, summary(file, strict, styles));
@@ -169,12 +174,8 @@ fn write_heading(text: &mut String, file: &FileOutcome, styles: &Styles) {
     let filters = number_with_noun(file.filters.len(), "filter");
     let _ = write!(text, "{strong}{}{strong:#}: found {filters}", file.name);
 
-    let names: Vec<&str> = file
-        .filters
-        .iter()
-        .map(|filter| filter.name.as_str())
-        .filter(|name| !name.is_empty())
-        .collect();
+    let names = file.filters.iter().map(|filter| filter.name.as_str());
+    let names = distinct(names.filter(|name| !name.is_empty()));
     if !names.is_empty() {
         let _ = write!(text, ": {}", names.join(", "));
     }
@@ -189,7 +190,14 @@ fn write_heading(text: &mut String, file: &FileOutcome, styles: &Styles) {
     text.push('\n');
 }
 
-fn write_finding(text: &mut String, finding: &Finding, styles: &Styles) {
+/// Each name once, in the order of the first occurrences. Listeners often have equal filters.
+fn distinct<'n>(names: impl Iterator<Item = &'n str>) -> Vec<&'n str> {
+    let mut seen = HashSet::new();
+    names.filter(|name| seen.insert(*name)).collect()
+}
+
+fn write_findings(text: &mut String, group: &Group<&Finding>, styles: &Styles) {
+    let finding = group.first;
     let Finding {
         code,
         path,
@@ -214,9 +222,10 @@ fn write_finding(text: &mut String, finding: &Finding, styles: &Styles) {
         path.trim_end_matches(": ")
     };
 
+    let others = group.describe_others(|other| other.cluster.clone().or_else(|| other.line_name()));
     let _ = writeln!(
         text,
-        "{style}{severity}[{code}]{style:#} {dim}{line}{dim:#}{path}: {message}"
+        "{style}{severity}[{code}]{style:#} {dim}{line}{dim:#}{path}: {message}{others}"
     );
     if !advice.is_empty() {
         let _ = writeln!(text, "  {dim}->{dim:#} {advice}");
@@ -259,12 +268,11 @@ fn summary(file: &FileOutcome, strict: bool, styles: &Styles) -> String {
 
 /// The rules of the file's filters, such as `, rules a, b`.
 fn rule_list(file: &FileOutcome) -> String {
-    let names: Vec<String> = file
+    let rules = file
         .filters
         .iter()
-        .filter_map(|filter| filter.rules.clone())
-        .flatten()
-        .collect();
+        .filter_map(|filter| filter.rules.as_ref());
+    let names = distinct(rules.flatten().map(String::as_str));
 
     match names.as_slice() {
         [] => String::new(),

@@ -1,23 +1,22 @@
 //! Warns where Envoy's other filters make the idempotency filter see another request than the given
 //! one.
 
-use idempotency_lint::{Code, findings};
-use idempotency_manifest::File;
+use idempotency_lint::repeats::group_findings;
+use idempotency_lint::{Code, Finding, findings_in};
+use idempotency_manifest::Set;
 
 use crate::output::Output;
 
-pub fn warn(file: &File, output: &Output) {
-    let copy = File {
-        name: file.name.clone(),
-        bytes: file.bytes.clone(),
-    };
+pub fn warn(set: &Set, output: &Output) {
+    let mut findings = findings_in(set);
+    findings.retain(|finding| [Code::RequestChanged, Code::GrpcTranscoder].contains(&finding.code));
 
-    for finding in findings(copy).unwrap_or_default() {
-        if [Code::RequestChanged, Code::GrpcTranscoder].contains(&finding.code) {
-            output.warn(&format!(
-                "line {}: {}\n  -> `explain` runs no other filter: give it the request as it reaches the idempotency filter",
-                finding.span.line, finding.message
-            ));
-        }
+    for group in group_findings(&findings) {
+        output.warn(&format!(
+            "line {}: {}{}\n  -> `explain` runs no other filter: give it the request as it reaches the idempotency filter",
+            group.first.span.line,
+            group.first.message,
+            group.describe_others(Finding::line_name)
+        ));
     }
 }

@@ -31,7 +31,7 @@ use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
 use idempotency_grpc as grpc;
-use idempotency_manifest::File;
+use idempotency_manifest::{File, Set};
 use idempotency_options::{ConfigFile, Settings, Store, StoreArgs};
 
 use self::covered::Covered;
@@ -62,13 +62,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     config.body_from = idempotency::config::BodyFrom::Envoy;
 
     output.warn_of(idempotency_lint::rule_warnings(&config));
-    filters_in_front::warn(&file.file, output);
+    let set = Set::from_file(file.file.clone())?;
+    filters_in_front::warn(&set, output);
 
     let mut request = Request::new(args)?;
     output.warn_of(request.check_variables(&config.rules)?);
     output.warn_of(request.scope_advice(&config.rules));
 
-    let is_route_detached = route::is_detached(&file.file, args.filter.as_deref(), &request);
+    let is_route_detached = route::is_detached(&set, args.filter.as_deref(), &request);
     if is_route_detached == Some(true) {
         request.meet(Pinning::condition());
     }

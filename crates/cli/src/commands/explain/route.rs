@@ -1,7 +1,7 @@
 //! Whether the route that a request takes in a file of `--into` detaches it.
 
 use idempotency::config;
-use idempotency_manifest::File;
+use idempotency_manifest::Set;
 use idempotency_model::envoy::{ConnectionManager, Route, RouteTable, VirtualHost};
 use idempotency_model::paths::route_index::takes;
 use idempotency_model::paths::trie::Hosts;
@@ -10,8 +10,8 @@ use super::request::Request;
 
 /// Returns whether the request's route has the mark that `execute_if` asks for. `None` if the file
 /// has no route for it, or if the routes that it may take differ.
-pub fn is_detached(file: &File, filter_name: Option<&str>, request: &Request) -> Option<bool> {
-    let manifest = file.manifest().ok()?;
+pub fn is_detached(set: &Set, filter_name: Option<&str>, request: &Request) -> Option<bool> {
+    let manifest = &set.groups.first()?.manifest;
     let head = request.head();
     let authority = str::from_utf8(request.headers.first(":authority")?).ok()?;
     let path = str::from_utf8(head.path_and_query())
@@ -26,7 +26,7 @@ pub fn is_detached(file: &File, filter_name: Option<&str>, request: &Request) ->
         }
 
         let execute_if = config::load(&filter.plugin.json).ok()?.execute_if;
-        let manager = ConnectionManager::containing(&manifest, filter)?;
+        let manager = ConnectionManager::containing(manifest, filter)?;
         for host in possible_hosts(manager.inline_routes()?, authority) {
             for route in possible_routes(host, path) {
                 marks.push(!route.lacks_detached_mark(&execute_if));

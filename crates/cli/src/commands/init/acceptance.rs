@@ -3,6 +3,7 @@
 
 use clap::builder::PossibleValuesParser;
 use idempotency::config::Config;
+use idempotency_lint::repeats::{Group, group_findings};
 use idempotency_lint::{Code, Finding, accepting_comment, run_warnings};
 use idempotency_manifest::File;
 use idempotency_options::{Client, ConfigFile, EnvoySection, Given, Settings};
@@ -56,7 +57,10 @@ pub fn check(settings: &ConfigFile, config: &Config, risks: Vec<Finding>) -> Res
         findings.iter().all(|found| found.code.can_stop_set_up()),
         "--allow doesn't take one of these codes: give it `stops_set_up` in the table of codes"
     );
-    let mut lines: Vec<String> = findings.iter().map(Finding::describe).collect();
+    let mut lines: Vec<String> = group_findings(&findings)
+        .iter()
+        .map(Group::describe)
+        .collect();
     let step = "pass --allow CODE, which adds its line to the new file";
     lines.push(acceptance::not_written(&acceptance::codes(&findings), step));
     Err(Failure::findings(lines.join("\n")))

@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 
 use idempotency::config::Config;
 use idempotency_lint::Code;
-use idempotency_manifest::File;
+use idempotency_manifest::{File, Node};
 use idempotency_options::{EnvoySection, StoreSettings};
 
-use crate::exit::Failure;
 use crate::generated::comparison::Comparison;
 use crate::last_output::notes::Notes;
 use crate::protection::comparison::error;
@@ -44,33 +43,34 @@ enum ServedStore {
 }
 
 impl Deployed {
-    /// Asks Envoy and the store service, unless `is_offline`. `result` is the new output.
+    /// Asks Envoy and the store service, unless `is_offline`. `result` is the new output, and
+    /// `new_admin` the address of its admin interface.
     pub fn find(
         section: &EnvoySection,
         files: &Files,
         result: &File,
+        new_admin: Option<&Node>,
         is_offline: bool,
-    ) -> Result<Self, Failure> {
+    ) -> Self {
         let last_admin = files
             .last
             .as_ref()
-            .and_then(|last| last.admin_address.clone());
-        let new_admin = result.manifest()?.admin_address;
+            .and_then(|last| last.admin_address.as_ref());
         let mut urls: Vec<String> = [last_admin, new_admin]
-            .iter()
+            .into_iter()
             .flatten()
             .filter_map(|address| admin_url(address, &section.folder))
             .collect();
         urls.dedup();
 
         if is_offline {
-            return Ok(Self {
+            return Self {
                 admin_url: urls.first().cloned(),
                 envoy: Err(OFFLINE.to_owned()),
                 is_envoy_absent: false,
                 is_envoy_outdated: false,
                 store_service: None,
-            });
+            };
         }
 
         let service_address = section.store.service;
@@ -80,13 +80,13 @@ impl Deployed {
         let is_envoy_outdated = envoy
             .as_ref()
             .is_ok_and(|envoy| files.is_module_new || !has_same_inputs(&envoy.dump, result));
-        Ok(Self {
+        Self {
             admin_url: urls.first().cloned(),
             is_envoy_absent: envoy.is_err() && urls.iter().all(|url| is_closed(url)),
             envoy,
             is_envoy_outdated,
             store_service,
-        })
+        }
     }
 
     /// The running Envoy, unless it lacks the filter, as before a first deployment.

@@ -80,7 +80,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     output.warn_of(&inputs.password_warning);
 
     let (inserted, mut text) = inputs.generate(inputs.known.of_store.clone())?;
-    let deployed = Deployed::find(section, files, &files.new_output(&text), args.offline)?;
+    let new_admin = inserted.admin_address.as_ref();
+    let deployed = Deployed::find(
+        section,
+        files,
+        &files.new_output(&text),
+        new_admin,
+        args.offline,
+    );
     let mut comparison = compare(files, &text, deployed.protected_envoy(), &args.allow)?;
     deployed.check_store_service(&completed.config, &mut comparison, &args.allow);
 

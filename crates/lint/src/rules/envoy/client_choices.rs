@@ -1,5 +1,7 @@
 //! Finds the headers by which a client steers Envoy past the filter.
 
+use std::collections::HashSet;
+
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest};
 use idempotency_model::envoy::{ConnectionManager, RouteTable};
@@ -11,14 +13,25 @@ use crate::report::Report;
 pub const WITHOUT_PREFIX: &str = "Without header_prefix, clients can send headers such as \
     PREFIX-internal, so remove those that your service trusts in early_header_mutation_extensions";
 
+/// The clusters for which all listeners have been searched, each with whether it leads to Redis.
+/// The filters of many listeners share one.
+#[derive(Default)]
+pub struct CheckedClusters(HashSet<(String, bool)>);
+
 /// Reports the headers by which a client can choose one of the filter's clusters, or ask for
 /// retries.
-pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+pub fn check(
+    manifest: &Manifest,
+    filter: &Filter,
+    config: &Config,
+    checked: &mut CheckedClusters,
+    report: &mut Report,
+) {
     let Some(manager) = ConnectionManager::containing(manifest, filter) else {
         return;
     };
 
-    check_clusters(manifest, filter, config, report);
+    check_clusters(manifest, filter, config, checked, report);
 
     if let Some(prefix) = &manifest.header_prefix
         && manager.has_internal_callers()
@@ -37,7 +50,13 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 /// Reports each `cluster_header` by which a client can send a request to the filter's Redis cluster
 /// or execution cluster. It looks at all listeners, since one without the filter reaches them too.
-fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+fn check_clusters(
+    manifest: &Manifest,
+    filter: &Filter,
+    config: &Config,
+    checked: &mut CheckedClusters,
+    report: &mut Report,
+) {
     let redis_cluster = config
         .redis()
         .filter(|redis| redis.service.is_none() && !filter.is_native)
@@ -45,6 +64,10 @@ fn check_clusters(manifest: &Manifest, filter: &Filter, config: &Config, report:
     let Some(cluster) = redis_cluster.or(config.execute_cluster.as_ref()) else {
         return;
     };
+
+    if !checked.0.insert((cluster.clone(), redis_cluster.is_some())) {
+        return;
+    }
 
     let managers = ConnectionManager::all(manifest);
     for manager in managers {

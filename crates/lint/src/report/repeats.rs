@@ -4,6 +4,8 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
+use super::Finding;
+
 /// So many equal messages are each printed. Of more, the first names so many others.
 const FEW: usize = 3;
 
@@ -35,6 +37,29 @@ pub fn group<T: Copy, K: Eq + Hash>(items: &[T], text: impl Fn(T) -> K) -> Vec<G
         groups.push(Group { first, others });
     }
     groups
+}
+
+/// Groups the findings that differ only in their place.
+pub fn group_findings(findings: &[Finding]) -> Vec<Group<&Finding>> {
+    group(&Vec::from_iter(findings), |finding| {
+        let message = if finding.cluster.is_some() {
+            None
+        } else if finding.is_line_in_message {
+            Some(finding.single_message())
+        } else {
+            Some(finding.message.clone())
+        };
+        (finding.severity, finding.code, message, &finding.advice)
+    })
+}
+
+impl Group<&Finding> {
+    /// Like [`Finding::describe`]. It names only lines of the user's file, since a generated file
+    /// may not get written.
+    pub fn describe(&self) -> String {
+        let line = |finding: &Finding| finding.line_name().filter(|_| finding.is_line_in_message);
+        self.first.describe() + &self.describe_others(line)
+    }
 }
 
 impl<T: Copy> Group<T> {
