@@ -4,9 +4,9 @@
 
 comma := ,
 BENCH_SECTIONS = $(subst $(comma), ,$(or $(SECTIONS),mesh others))
-# These sections need the CLI, and no native module. In three of them, NEW_COMMAND replaces it.
-BENCH_OF_CLI = builds capacity console failure mesh release run verdicts
-BENCH_NEEDS = $(if $(filter $(filter-out $(if $(NEW_COMMAND),capacity failure release),$(BENCH_OF_CLI)),$(BENCH_SECTIONS)),cli) \
+# These sections need the CLI, and no native module. In five of them, NEW_COMMAND replaces it.
+BENCH_OF_CLI = builds capacity commands console failure mesh release run verdicts
+BENCH_NEEDS = $(if $(filter $(filter-out $(if $(NEW_COMMAND),capacity commands console failure release),$(BENCH_OF_CLI)),$(BENCH_SECTIONS)),cli) \
     $(if $(filter-out $(filter-out verdicts,$(BENCH_OF_CLI)),$(BENCH_SECTIONS)),webdis-tools) \
     $(if $(filter-out $(BENCH_OF_CLI),$(BENCH_SECTIONS)),native)
 # The CLI builds the core with other features. In one folder, each build would replace the other's, because the files of a

@@ -3,6 +3,7 @@
 mod body;
 mod callgrind;
 mod capacity;
+mod commands;
 mod console;
 mod cpu;
 mod detached;
@@ -50,6 +51,7 @@ pub const ALL: &[(&str, Measure)] = &[
     ("shards", shards::measure),
     ("peers", peers::measure),
     ("verdicts", verdicts::measure),
+    ("commands", commands::measure),
     ("growth", growth::measure),
     ("paths", paths::measure),
     ("memory", memory::measure),
