@@ -36,6 +36,9 @@ function show(page) {
   const isHeld = document.querySelector('.records input:checked') !== null;
   heldBack = isHeld ? page : null;
   document.getElementById('news')?.replaceChildren(isHeld ? news(page) : '');
+  if (isHeld) {
+    finishCount(page);
+  }
 
   const focused = document.activeElement?.id;
   for (const part of page.querySelectorAll(isHeld ? '#traffic' : '[data-live]')) {
@@ -46,6 +49,17 @@ function show(page) {
   }
   if (focused && document.activeElement?.id !== focused) {
     document.getElementById(focused)?.focus({ preventScroll: true });
+  }
+}
+
+// A count that is under way goes on in the room that it has, or it would look hung.
+function finishCount(page) {
+  const shown = document.getElementById('survey');
+  if (shown.querySelector('[data-busy]')) {
+    const survey = page.getElementById('survey').cloneNode(true);
+    const height = `${shown.getBoundingClientRect().height}px`;
+    shown.replaceWith(survey);
+    Object.assign(survey.style, { height, overflow: 'auto' });
   }
 }
 
@@ -86,9 +100,5 @@ document.getElementById('confirm')?.addEventListener('click', (event) => {
     event.preventDefault();
   }
 });
-
-// Going back to a page that a form has led to would ask to send that form again. After this, the
-// browser gets the page's address instead, which leads to the record or to the overview.
-document.addEventListener('submit', () => history.replaceState(null, '', location.href));
 
 planRefresh(document);

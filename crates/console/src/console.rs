@@ -8,7 +8,7 @@ use idempotency_records::store::{Kind, MAX_ROUNDS, Store};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::decisions::Decisions;
-use crate::outcome::{BatchReceipt, ChangeReceipt};
+use crate::outcome::{BatchReceipt, ChangeReceipt, KeptForm};
 use crate::receipts::Receipts;
 use crate::survey::Surveys;
 use crate::traffic::{ReadStats, Traffic};
@@ -19,6 +19,8 @@ pub const TRACE_ID: &str = "{trace_id}";
 const MAX_CHANGE_RECEIPTS: usize = 1_000;
 /// Each may have a thousand rows.
 const MAX_BATCH_RECEIPTS: usize = 20;
+/// Each may have a response, or a thousand IDs.
+const MAX_KEPT_FORMS: usize = 100;
 
 /// Returns the filter's configuration as it is now, or a message for the operator.
 pub type LoadConfig = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
@@ -44,6 +46,8 @@ pub struct Console {
     pub decisions: Decisions,
     pub changes: Receipts<ChangeReceipt>,
     pub batches: Receipts<BatchReceipt>,
+    /// By the addresses of their pages.
+    pub forms: Receipts<KeptForm>,
     pub csrf_token: String,
     config: Option<LoadConfig>,
     trace_url: Option<String>,
@@ -72,6 +76,7 @@ impl Console {
             decisions: Decisions::default(),
             changes: Receipts::new(MAX_CHANGE_RECEIPTS),
             batches: Receipts::new(MAX_BATCH_RECEIPTS),
+            forms: Receipts::new(MAX_KEPT_FORMS),
             csrf_token,
             config,
             trace_url,

@@ -48,10 +48,15 @@ impl Decisions {
 
     /// The decisions about one record, newest first.
     pub fn about(&self, record_id: &str) -> Vec<Decision> {
+        self.about_any(|decided| decided == record_id)
+    }
+
+    /// The decisions about the records whose IDs are wanted, newest first.
+    pub fn about_any(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Decision> {
         self.lock()
             .decisions
             .iter()
-            .filter(|decision| decision.was.record_id == record_id)
+            .filter(|decision| is_wanted(&decision.was.record_id))
             .cloned()
             .collect()
     }

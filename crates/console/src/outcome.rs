@@ -13,6 +13,14 @@ pub struct Notice {
     pub text: String,
 }
 
+/// A form that has yet to make its change.
+pub struct KeptForm {
+    /// Its names and values, without the CSRF token.
+    pub entries: Vec<(String, String)>,
+    /// Why its confirmation has failed.
+    pub notice: Option<Notice>,
+}
+
 /// A change of one record that is known to be made.
 pub struct ChangeReceipt {
     pub record_id: String,

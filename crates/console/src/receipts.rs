@@ -1,4 +1,4 @@
-//! What the latest confirmations have led to, for the pages to which they redirect.
+//! What the latest forms have led to, for the pages to which they redirect.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -45,6 +45,10 @@ impl<T> Receipts<T> {
         let kept = self.lock();
         let (_, receipt) = kept.iter().find(|(known, _)| known == id)?;
         Some(Arc::clone(receipt))
+    }
+
+    pub fn remove(&self, is_obsolete: impl Fn(&str) -> bool) {
+        self.lock().retain(|(id, _)| !is_obsolete(id));
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<(String, Arc<T>)>> {

@@ -25,7 +25,7 @@ const COPY: &str = "
 
 const RECEIPT: &str = r#"{"id":"pay_7"}"#;
 
-/// The scenarios share one browser, and the first four share one Redis and one console.
+/// The scenarios share one browser, and the first five share one Redis and one console.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_blocked_payments_and_an_outage_stay_easy_to_handle() {
     let (mut redis, browser) = tokio::join!(Redis::start(), Browser::start());
@@ -46,6 +46,7 @@ async fn many_blocked_payments_and_an_outage_stay_easy_to_handle() {
     a_ticked_list_holds_still(&redis, &console, &browser).await;
     an_outage_is_noticed_and_loses_no_form(&mut redis, &console, &browser).await;
     the_oldest_of_5000_is_two_clicks_away(&redis, &console, &browser).await;
+    a_large_release_can_be_checked_and_is_found_afterwards(&console, &browser).await;
     a_locked_sqlite_file_is_reported_within_seconds(&browser).await;
 }
 
@@ -59,6 +60,26 @@ async fn wait_for_text(browser: &Browser, selector: &str, text: &str) {
             "document.querySelector({selector:?})?.innerText.includes({text:?})"
         ))
         .await;
+}
+
+/// Follows a link, goes back, and waits for the element.
+async fn leave_and_return(browser: &Browser, link: &str, selector: &str) {
+    let address = browser.address().await;
+    browser.click(link).await;
+    browser
+        .wait_until(&format!("location.href !== {address:?}"))
+        .await;
+    browser.chromium.client.back().await.unwrap();
+    browser.wait_for(selector).await;
+    assert_eq!(browser.address().await, address);
+}
+
+async fn assert_in_sight(browser: &Browser, selector: &str) {
+    browser.wait_for(selector).await;
+    let script = format!(
+        "return document.querySelector({selector:?}).getBoundingClientRect().bottom <= innerHeight"
+    );
+    assert_eq!(browser.run(&script).await, true, "{selector}");
 }
 
 async fn searches_take_any_state_a_comma_and_a_short_id(
@@ -84,18 +105,29 @@ async fn searches_take_any_state_a_comma_and_a_short_id(
 }
 
 async fn a_ticked_list_holds_still(redis: &Redis, console: &Console, browser: &Browser) {
-    let position = "return document.querySelector('input:checked').getBoundingClientRect().top";
+    let position =
+        "return [...document.querySelectorAll('input:checked, #release-chosen, .in-sight')]
+        .map((part) => part.getBoundingClientRect()).map(({ top, height }) => [top, height])";
     browser.open(&page(console, "/?again")).await;
     browser
         .wait_for_final("#unknown input[type=checkbox]")
         .await;
     browser.click("#unknown input[type=checkbox]").await;
+    // The page is as if the row had been ticked during a count.
+    let bar = "<div class=progress data-busy><progress></progress></div>";
+    browser
+        .run(&format!(
+            "document.getElementById('survey').insertAdjacentHTML('afterbegin', '{bar}')"
+        ))
+        .await;
     let before = browser.run(position).await;
 
     // A new count spares the test the wait for the page's own.
     redis.blocking().failed(2);
     browser.run("return fetch('/?again').then(refresh)").await;
     wait_for_text(browser, "#news", "has 2 records").await;
+    browser.wait_for_final(".totals").await;
+    browser.assert_shows("#survey", "2 records").await;
     assert_eq!(
         (
             browser.run(position).await,
@@ -129,10 +161,20 @@ async fn an_outage_is_noticed_and_loses_no_form(
     describe_response(browser, "Ada", RECEIPT).await;
     browser.click("#resolve").await;
     browser.wait_for("#confirm").await;
+    leave_and_return(browser, "#to-decisions", "#confirm").await;
+    let address = browser.address().await;
+    assert!(
+        !address.contains("Ada") && !address.contains("pay_7"),
+        "{address}"
+    );
 
     redis.kill();
     browser.click("#confirm").await;
     wait_for_text(browser, ".notice", "Nothing was changed").await;
+    leave_and_return(browser, "#to-decisions", "#confirm").await;
+    browser
+        .assert_shows(".notice", "check the address, and whether Redis runs")
+        .await;
     looks::check(browser, "try-again").await;
     client.switch_to_window(overview_tab).await.unwrap();
     wait_for_text(browser, "#survey", "Redis is not available").await;
@@ -166,12 +208,17 @@ async fn the_oldest_of_5000_is_two_clicks_away(
     browser.assert_shows("#unknown", "5,000 records").await;
 
     browser.click("#oldest-first").await;
+    // The search reads the newest record first, and must not offer it meanwhile.
+    browser.wait_for("#listed a").await;
+    assert_eq!(
+        browser.run(first_row).await,
+        format!("record-{}", id(4_999))
+    );
     browser.wait_for_final("#next-page").await;
     browser
         .assert_shows("#pages", "5,000 records. This page has 1 to 1,000.")
         .await;
-    let is_in_sight = "return document.getElementById('release-chosen').getBoundingClientRect().bottom <= innerHeight";
-    assert_eq!(browser.run(is_in_sight).await, true);
+    assert_in_sight(browser, "#release-chosen").await;
     let list = browser.address().await;
     browser.click("#listed a").await;
     browser.wait_for("#next-retry").await;
@@ -189,6 +236,33 @@ async fn the_oldest_of_5000_is_two_clicks_away(
         browser.run(first_row).await,
         format!("record-{}", id(4_000))
     );
+}
+
+/// The overview has the 100 newest of the previous step's records.
+async fn a_large_release_can_be_checked_and_is_found_afterwards(
+    console: &Console,
+    browser: &Browser,
+) {
+    browser.open(&page(console, "/")).await;
+    browser.wait_for_final("#choose-all").await;
+    browser.click("#choose-all").await;
+    browser.click("#release-chosen").await;
+    assert_in_sight(browser, "#confirm").await;
+    let short_id = browser.text("#ready a").await;
+    leave_and_return(browser, "#ready a", "#confirm").await;
+    assert_eq!(console.audit_lines().len(), 1);
+
+    browser.click("#by").await;
+    browser.fill(&[("#by", "Bob"), ("#note", "INC-8")]).await;
+    browser.click("#confirm").await;
+    wait_for_text(browser, "h1", "Released 100 of 100").await;
+
+    for text in [short_id, format!("{:064x}", 1)] {
+        browser
+            .open(&page(console, &format!("/search?q={text}")))
+            .await;
+        browser.assert_shows("#decided", "released by Bob").await;
+    }
 }
 
 async fn a_locked_sqlite_file_is_reported_within_seconds(browser: &Browser) {
@@ -215,6 +289,9 @@ async fn a_locked_sqlite_file_is_reported_within_seconds(browser: &Browser) {
     assert!(console.audit_lines().is_empty());
 
     drop(lock);
+    // Going back sends no confirmation.
+    leave_and_return(browser, "#to-decisions", ".notice.bad").await;
+    assert!(console.audit_lines().is_empty());
     browser.click("#release").await;
     browser.click("#confirm").await;
     browser.assert_shows(".notice", "Released").await;

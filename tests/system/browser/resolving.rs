@@ -242,7 +242,12 @@ async fn a_decision_can_be_reloaded_and_shared(
     // The retry runs and fails again. No address of the decision releases that new record.
     shop.fail(failure.request.clone()).await;
     browser.open(&result).await;
-    browser.assert_shows(".notice.good", "changed since").await;
+    browser
+        .assert_shows(
+            ".notice.good",
+            "Released. The record may have changed since",
+        )
+        .await;
     browser.open(&format!("{record}/change")).await;
     assert_eq!(browser.address().await, record);
     assert_eq!(shop.send(&failure.request).await.status, 424);

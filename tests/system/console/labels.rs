@@ -309,6 +309,11 @@ async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
 
     // The key and the caller also find the completed record without their labels' names.
     assert_eq!(operator.find("cafe acme").await, key);
+
+    // Once the record is gone, they find the decision.
+    operator.change(&key, &[("action", "forget")]).await;
+    let page = operator.search("key=cafe caller=acme").await;
+    assert!(page.part("decided").contains("forgotten by ann"));
 }
 
 #[tokio::test]

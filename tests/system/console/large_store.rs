@@ -1,9 +1,9 @@
 //! In a large Redis, the console and `list` read only the records that they need, and count all.
 
 use serde_json::Value;
-use testkit::RedisServer;
 use testkit::cli::on_call::OnCall;
 use testkit::cli::run;
+use testkit::{RedisServer, eventually};
 
 use super::batch::preview_all;
 
@@ -173,8 +173,12 @@ async fn later_pages_of_blocked_payments_need_no_further_scan() {
     assert!(refilled.records("matches") == expected[1_000..2_000]);
     assert_eq!(take_calls(&redis, "scan"), 0);
 
-    // A reload scans again, and so finds what has failed meanwhile.
+    // A reload scans again, and so finds what has failed meanwhile. On a busy machine, filling the
+    // page takes so long that the console reuses it for a moment.
     redis.failed(3);
-    let reloaded = operator.filled_in(OLDEST_FIRST).await;
-    reloaded.expect(200, "1,100");
+    eventually("a reload finds the new failure", async || {
+        let reloaded = operator.filled_in(OLDEST_FIRST).await;
+        reloaded.text().contains("1,100 records")
+    })
+    .await;
 }

@@ -79,7 +79,8 @@ async fn a_change_in_progress_is_audited_even_if_interrupted() {
         redis.failed(1),
         OnCall::start(&redis.url(), &["--timeout", "60s"]).await,
     );
-    let release = operator.submission(&operator.preview(&key, &RELEASE).await);
+    let form = operator.preview(&key, &RELEASE).await;
+    let release = operator.submission(&form);
     let is_script_blocked = || {
         redis
             .command(&["INFO", "clients"])
@@ -88,7 +89,7 @@ async fn a_change_in_progress_is_audited_even_if_interrupted() {
 
     // Redis holds the release, and then cuts the connection: the audit line says "not confirmed".
     redis.command(&["CLIENT", "PAUSE", "60000", "WRITE"]);
-    let (page, ()) = tokio::join!(operator.send(&release), async {
+    let (page, ()) = tokio::join!(operator.submit(&form), async {
         eventually("the script waits", async || is_script_blocked()).await;
         redis.command(&["CLIENT", "KILL", "TYPE", "normal"]);
     });

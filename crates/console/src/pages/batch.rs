@@ -15,17 +15,20 @@ use idempotency_records::{Error, seal};
 use super::apply::{self, Outcome};
 use super::form::Fields;
 use super::retry::{self, Retry};
-use super::{Notice, Page, render, words};
+use super::{Notice, Page, kept, render, words};
 use crate::console::Console;
 use crate::outcome::{BatchEntry, BatchReceipt, EntryState};
 use crate::survey::{MAX_MATCHES, Row};
 use crate::{fence, receipts};
 
+const PREVIEW: &str = "/release/preview";
+const CHANGE: &str = "/release/change";
+
 /// The form of a list, or of the preview.
 pub struct Batch {
     /// The ID of each record, and [what the operator has seen](fence::state_tag) of it.
     chosen: Vec<(String, String)>,
-    fields: Fields,
+    pub fields: Fields,
 }
 
 #[derive(Template)]
@@ -61,21 +64,27 @@ struct Reader<'a> {
     keys: Protection,
 }
 
-pub fn preview(console: &Console, batch: &Batch) -> Page {
-    render_preview(console, batch, None)
+pub fn to_preview(console: &Console, batch: &Batch) -> Page {
+    Ok(batch.to_step(console, PREVIEW, None))
+}
+
+/// Offers a confirmation again that could not reach the store.
+pub fn try_again(console: &Console, batch: &Batch, failure: Option<Notice>) -> Page {
+    Ok(batch.offer_again(console, CHANGE, failure.ok_or_else(Notice::no_page)?))
 }
 
 /// Releases the chosen records one by one, and redirects to the results.
 pub fn apply(console: &Console, batch: &Batch) -> Page {
+    batch.check_count()?;
     let signature = match batch.fields.signature() {
         Ok(signature) => signature,
         Err(error) => {
-            return render_preview(console, batch, Some(Notice::from_error(error, console)));
+            return Ok(batch.to_step(console, PREVIEW, Some(Notice::from_error(error, console))));
         }
     };
     let mut reader = match Reader::open(console) {
         Ok(reader) => reader,
-        Err(notice) => return Ok(batch.offer_again(console, "/release/change", notice)),
+        Err(notice) => return Ok(batch.to_step(console, CHANGE, Some(notice))),
     };
 
     // The first failure ends the batch. The next release would likely fail too, after another
@@ -94,8 +103,8 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
         .into_iter()
         .partition(|entry| entry.state == EntryState::Released);
 
-    let form = batch.entries().into_iter().flat_map(<[&str; 2]>::from);
-    let receipt_id = receipts::id_of(&console.csrf_token, form);
+    let receipt_id = batch.form_id(console);
+    kept::discard(console, &receipt_id);
     let to_receipt = Redirect::to(&format!("/released/{receipt_id}")).into_response();
     // This very form has released the records before.
     let earlier = console.batches.get(&receipt_id);
@@ -159,10 +168,11 @@ pub fn show_receipt(console: &Console, receipt_id: &str) -> Page {
 }
 
 /// Reads the chosen records again, and renders which of them can still be released.
-fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
+pub fn preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
+    batch.check_count()?;
     let entries = match read_entries(console, batch) {
         Ok(entries) => entries,
-        Err(notice) => return Ok(batch.offer_again(console, "/release/preview", notice)),
+        Err(notice) => return Ok(batch.offer_again(console, PREVIEW, notice)),
     };
 
     let (ready, others): (Vec<_>, Vec<_>) = entries
@@ -210,13 +220,12 @@ fn has_forgotten_keys(entries: &[BatchEntry]) -> bool {
 }
 
 impl Batch {
-    /// Parses the form, and checks its CSRF token and the number of records. Each chosen record is
-    /// a field named after its ID.
-    pub fn parse(console: &Console, form: Vec<(String, String)>) -> Result<Self, Notice> {
+    /// Each chosen record is a field named after its ID.
+    pub fn from_entries(entries: &[(String, String)]) -> Self {
         let mut fields = Fields::default();
         let mut chosen = Vec::new();
         let mut known = BTreeSet::new();
-        for (name, value) in form {
+        for (name, value) in entries.iter().cloned() {
             match name.as_str() {
                 "csrf" => fields.csrf = value,
                 "by" => fields.by = value,
@@ -230,9 +239,11 @@ impl Batch {
                 _ => {}
             }
         }
+        Self { chosen, fields }
+    }
 
-        fields.check_csrf_token(console)?;
-        if !(1..=MAX_MATCHES).contains(&chosen.len()) {
+    fn check_count(&self) -> Result<(), Notice> {
+        if !(1..=MAX_MATCHES).contains(&self.chosen.len()) {
             let advice = format!(
                 "Go back, and select from 1 to {}.",
                 words::records(&(MAX_MATCHES as u64))
@@ -243,7 +254,22 @@ impl Batch {
                 advice,
             ));
         }
-        Ok(Self { chosen, fields })
+        Ok(())
+    }
+
+    fn form_id(&self, console: &Console) -> String {
+        let form = self.entries().into_iter().flat_map(<[&str; 2]>::from);
+        receipts::id_of(&console.csrf_token, form)
+    }
+
+    fn to_step(&self, console: &Console, path: &str, notice: Option<Notice>) -> Response {
+        kept::redirect(
+            console,
+            path,
+            &self.form_id(console),
+            &self.entries(),
+            notice,
+        )
     }
 
     /// The names and values of the form, without its CSRF token.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use askama::Template;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Redirect};
+use axum::response::{IntoResponse as _, Redirect, Response};
 use idempotency::config::Mode;
 use idempotency::record::encryption::Protection;
 use idempotency_records::answer::Answer;
@@ -15,10 +15,10 @@ use idempotency_records::{Error, seal};
 
 use super::apply::{self, Outcome};
 use super::form::Fields;
-use super::record::{self, Subject};
+use super::record::Subject;
 use super::response::Stored;
 use super::retry::{self, Retry};
-use super::{Notice, Page, render, words};
+use super::{Notice, kept, render, words};
 use crate::console::Console;
 use crate::outcome::ChangeReceipt;
 use crate::survey::Row;
@@ -60,8 +60,33 @@ struct Preview<'a> {
     csrf_token: &'a str,
 }
 
+pub fn to_preview(console: &Console, record_id: &str, fields: &Fields) -> Response {
+    to_step(console, record_id, "preview", fields, None)
+}
+
+pub fn to_edit(console: &Console, record_id: &str, fields: &Fields) -> Response {
+    to_step(console, record_id, "edit", fields, None)
+}
+
+fn to_step(
+    console: &Console,
+    record_id: &str,
+    step: &str,
+    fields: &Fields,
+    notice: Option<Notice>,
+) -> Response {
+    let path = format!("/records/{record_id}/{step}");
+    let form_id = form_id(console, record_id, fields);
+    kept::redirect(console, &path, &form_id, &fields.entries(), notice)
+}
+
+fn form_id(console: &Console, record_id: &str, fields: &Fields) -> String {
+    let values = fields.entries().map(|(_, value)| value);
+    receipts::id_of(&console.csrf_token, values.into_iter().chain([record_id]))
+}
+
 /// Renders the change for confirmation, or the form again with what is wrong.
-pub fn preview(console: &Console, record_id: &str, fields: &Fields) -> Page {
+pub fn preview(console: &Console, record_id: &str, fields: &Fields, _: Option<Notice>) -> Response {
     let subject = match Subject::read(console, record_id) {
         Ok(subject) => subject,
         Err(notice) => return offer_unchanged(console, record_id, "preview", fields, notice),
@@ -69,7 +94,7 @@ pub fn preview(console: &Console, record_id: &str, fields: &Fields) -> Page {
     let plan = match Plan::from_form(&subject, fields) {
         Ok(plan) => plan,
         Err(error) => {
-            return Ok(subject.render_page(Some(Notice::from_error(error, console)), fields));
+            return subject.render_page(Some(Notice::from_error(error, console)), fields);
         }
     };
 
@@ -99,47 +124,65 @@ pub fn preview(console: &Console, record_id: &str, fields: &Fields) -> Page {
         fields,
         csrf_token: &console.csrf_token,
     };
-    Ok(render(StatusCode::OK, &page))
+    render(StatusCode::OK, &page)
 }
 
-/// Returns from the preview to the form.
-pub fn edit(console: &Console, record_id: &str, fields: &Fields) -> Page {
-    let subject = match Subject::read(console, record_id) {
-        Ok(subject) => subject,
-        Err(notice) => return offer_unchanged(console, record_id, "edit", fields, notice),
-    };
-    let notice = check_unchanged(&subject, fields)
-        .err()
-        .map(|error| Notice::from_error(error, console));
-    Ok(subject.render_page(notice, fields))
+/// Renders the form again, after the preview or with the `failure` of its confirmation.
+pub fn edit(
+    console: &Console,
+    record_id: &str,
+    fields: &Fields,
+    failure: Option<Notice>,
+) -> Response {
+    match (Subject::read(console, record_id), failure) {
+        (Ok(subject), failure) => {
+            let changed = check_unchanged(&subject, fields).err();
+            let notice = failure.or(changed.map(|error| Notice::from_error(error, console)));
+            subject.render_page(notice, fields)
+        }
+        (Err(_), Some(failure)) => offer_again(console, record_id, "change", fields, failure),
+        (Err(notice), None) => offer_unchanged(console, record_id, "edit", fields, notice),
+    }
+}
+
+/// Offers a confirmation again whose record could not be read. It doesn't wait for the store anew.
+pub fn try_again(
+    console: &Console,
+    record_id: &str,
+    fields: &Fields,
+    failure: Option<Notice>,
+) -> Response {
+    match failure {
+        Some(failure) => offer_again(console, record_id, "change", fields, failure),
+        None => Notice::no_page().into_response(),
+    }
 }
 
 /// Makes the change, updates the surveys, and redirects to the record. Unless the change is known
-/// to be made, it renders the form again.
-pub fn apply(console: &Console, record_id: &str, fields: &Fields) -> Page {
+/// to be made, it redirects to the form.
+pub fn apply(console: &Console, record_id: &str, fields: &Fields) -> Response {
+    let fail = |step, notice| to_step(console, record_id, step, fields, Some(notice));
     let mut subject = match Subject::read(console, record_id) {
         Ok(subject) => subject,
-        Err(notice) => return offer_unchanged(console, record_id, "change", fields, notice),
+        Err(notice) => return fail("change", retry::before_any_change(notice)),
     };
 
-    let values = fields.entries().map(|(_, value)| value);
-    let receipt_id = receipts::id_of(&console.csrf_token, values.into_iter().chain([record_id]));
+    let receipt_id = form_id(console, record_id, fields);
     let to_receipt = Redirect::to(&format!("/records/{record_id}?done={receipt_id}"));
     // This very form has made the change before.
     if check_unchanged(&subject, fields).is_err() && console.changes.get(&receipt_id).is_some() {
-        return Ok(to_receipt.into_response());
+        return to_receipt.into_response();
     }
 
     let applied = Plan::from_form(&subject, fields)
         .map_err(|error| Notice::from_error(error, console))
         .and_then(|plan| plan.apply(&mut subject));
-    let after = Subject::read(console, record_id);
-    let notice = match (applied, &after) {
-        (Ok(notice), _) => notice,
-        (Err(notice), Ok(after)) => return Ok(after.render_page(Some(notice), fields)),
-        (Err(notice), Err(_)) => return offer_again(console, record_id, "change", fields, notice),
+    let notice = match applied {
+        Ok(notice) => notice,
+        Err(notice) => return fail("edit", notice),
     };
 
+    let after = Subject::read(console, record_id);
     match &after {
         Ok(after) => console.surveys.refresh(record_id, after.found.as_ref()),
         Err(_) => console.surveys.invalidate(record_id),
@@ -151,7 +194,8 @@ pub fn apply(console: &Console, record_id: &str, fields: &Fields) -> Page {
         tag_after: found_after.as_ref().map(fence::state_tag),
     };
     console.changes.add(&receipt_id, receipt);
-    Ok(to_receipt.into_response())
+    kept::discard(console, &receipt_id);
+    to_receipt.into_response()
 }
 
 /// Like [`offer_again`], and says that nothing has changed.
@@ -161,7 +205,7 @@ fn offer_unchanged(
     step: &str,
     fields: &Fields,
     notice: Notice,
-) -> Page {
+) -> Response {
     let notice = retry::before_any_change(notice);
     offer_again(console, record_id, step, fields, notice)
 }
@@ -173,8 +217,7 @@ fn offer_again(
     step: &str,
     fields: &Fields,
     notice: Notice,
-) -> Page {
-    record::check_id(record_id)?;
+) -> Response {
     let page = Retry {
         notice,
         address: &format!("/records/{record_id}/{step}"),
@@ -191,7 +234,7 @@ fn offer_again(
         decisions: console.decisions.about(record_id),
         csrf_token: &console.csrf_token,
     };
-    Ok(page.respond())
+    page.respond()
 }
 
 /// The record, if it is the one that the operator has seen.

@@ -14,6 +14,7 @@ use idempotency_records::change::Signature;
 use idempotency_records::response::Labels;
 use idempotency_records::{Error, grpc_answer, show_response};
 use serde::Deserialize;
+use serde::de::value::{self, MapDeserializer};
 
 use super::Notice;
 use crate::access::is_same_secret;
@@ -136,6 +137,12 @@ impl Fields {
             ("body", &self.body),
             ("base64", &self.base64),
         ]
+    }
+
+    /// The reverse of [`Self::entries`].
+    pub fn from_entries(entries: &[(String, String)]) -> Self {
+        let entries = MapDeserializer::<_, value::Error>::new(entries.iter().cloned());
+        Self::deserialize(entries).unwrap_or_default()
     }
 
     /// Returns who makes the change and why, if both are fit for the audit line.

@@ -5,6 +5,7 @@ mod batch;
 mod change;
 mod decisions;
 mod form;
+mod kept;
 mod lists;
 mod next_retry;
 mod record;
@@ -19,10 +20,10 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::{Form, Path, Query, State};
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, get, post};
-use idempotency_records::{Error, ErrorKind};
+use idempotency_records::{Error, ErrorKind, session};
 
 use crate::console::Console;
 use crate::outcome::Notice;
@@ -54,11 +55,26 @@ pub fn routes(console: Arc<Console>) -> Router {
                 },
             ),
         )
-        .route("/records/{record_id}/preview", form_route(change::preview))
-        .route("/records/{record_id}/edit", form_route(change::edit))
-        .route("/records/{record_id}/change", form_route(change::apply))
-        .route("/release/preview", batch_route(batch::preview))
-        .route("/release/change", batch_route(batch::apply))
+        .route(
+            "/records/{record_id}/preview",
+            form_route(change::to_preview, change::preview),
+        )
+        .route(
+            "/records/{record_id}/edit",
+            form_route(change::to_edit, change::edit),
+        )
+        .route(
+            "/records/{record_id}/change",
+            form_route(change::apply, change::try_again),
+        )
+        .route(
+            "/release/preview",
+            batch_route(batch::to_preview, batch::preview),
+        )
+        .route(
+            "/release/change",
+            batch_route(batch::apply, batch::try_again),
+        )
         .route(
             "/released/{receipt_id}",
             get(|State(console): Shared, Path(receipt_id): Path<String>| {
@@ -95,37 +111,60 @@ fn asset(content_type: &'static str, content: &'static str) -> MethodRouter<Arc<
     get(move || async move { ([(header::CONTENT_TYPE, content_type)], content) })
 }
 
-/// The route of a page that takes the form of one record, after a check of its CSRF token. Without
-/// a form, its address leads to the record.
-fn form_route(page: fn(&Console, &str, &form::Fields) -> Page) -> MethodRouter<Arc<Console>> {
+/// The route of a step for one record. `take` gets the form after a check of its CSRF token, and
+/// redirects. `show` renders a [kept] form. Without one, the address leads to the record.
+fn form_route(
+    take: fn(&Console, &str, &form::Fields) -> Response,
+    show: fn(&Console, &str, &form::Fields, Option<Notice>) -> Response,
+) -> MethodRouter<Arc<Console>> {
     post(
         move |State(console): Shared,
               Path(record_id): Path<String>,
               Form(fields): Form<form::Fields>| {
             blocking(move || {
                 fields.check_csrf_token(&console)?;
-                page(&console, &record_id, &fields)
+                record::check_id(&record_id)?;
+                Ok(take(&console, &record_id, &fields))
             })
         },
     )
-    .get(async |Path(record_id): Path<String>| -> Page {
-        record::check_id(&record_id)?;
-        Ok(Redirect::to(&format!("/records/{record_id}")).into_response())
-    })
+    .get(
+        move |State(console): Shared, Path(record_id): Path<String>, address: Uri| {
+            blocking(move || {
+                record::check_id(&record_id)?;
+                let Some(kept) = console.forms.get(&address.to_string()) else {
+                    return Ok(Redirect::to(&format!("/records/{record_id}")).into_response());
+                };
+                let fields = form::Fields::from_entries(&kept.entries);
+                Ok(show(&console, &record_id, &fields, kept.notice.clone()))
+            })
+        },
+    )
 }
 
-/// The route of a page that takes the form of several records. Without a form, its address leads to
-/// the overview.
-fn batch_route(page: fn(&Console, &batch::Batch) -> Page) -> MethodRouter<Arc<Console>> {
+/// Like [`form_route`], for several records. Without a kept form, the address leads to the overview.
+fn batch_route(
+    take: fn(&Console, &batch::Batch) -> Page,
+    show: fn(&Console, &batch::Batch, Option<Notice>) -> Page,
+) -> MethodRouter<Arc<Console>> {
     post(
-        move |State(console): Shared, Form(fields): Form<Vec<(String, String)>>| {
+        move |State(console): Shared, Form(entries): Form<Vec<(String, String)>>| {
             blocking(move || {
-                let batch = batch::Batch::parse(&console, fields)?;
-                page(&console, &batch)
+                let batch = batch::Batch::from_entries(&entries);
+                batch.fields.check_csrf_token(&console)?;
+                take(&console, &batch)
             })
         },
     )
-    .get(async || Redirect::to("/"))
+    .get(move |State(console): Shared, address: Uri| {
+        blocking(move || {
+            let Some(kept) = console.forms.get(&address.to_string()) else {
+                return Ok(Redirect::to("/").into_response());
+            };
+            let batch = batch::Batch::from_entries(&kept.entries);
+            show(&console, &batch, kept.notice.clone())
+        })
+    })
 }
 
 /// Runs a page on a thread that may block, and turns a panic into an error page.
@@ -172,7 +211,9 @@ impl Notice {
     }
 
     fn from_error(error: Error, console: &Console) -> Self {
-        let message = error.to_string();
+        // The console may have the address from a file, and the message shows it anyway.
+        let flags = format!(" in --redis or {}", session::URL);
+        let message = error.to_string().replace(&flags, "");
         match error.kind {
             ErrorKind::Invalid => {
                 Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Check the form", message)

@@ -88,6 +88,12 @@ pub fn show(console: &Console, record_id: &str, params: &Params) -> Page {
         return Err(notice);
     };
     if subject.found.as_ref().map(fence::state_tag) != receipt.tag_after {
+        // The first sentence says what was done. The others say what a retry got then.
+        if notice.status.is_success()
+            && let Some(end) = notice.text.find(". ")
+        {
+            notice.text.truncate(end + 1);
+        }
         notice.text += " The record may have changed since. This page shows it as it is now.";
     }
     Ok(subject.render_page(Some(notice), &Fields::default()))

@@ -11,6 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::lists::{Choices, Params, Status};
 use super::{Notice, Page, render, words};
 use crate::console::Console;
+use crate::decisions::Decision;
 use crate::survey::filter::Filter;
 use crate::survey::{Findings, Paging, Query, SearchArea, Shortlist, Visit};
 
@@ -21,6 +22,7 @@ struct Search<'a> {
     kind: Kind,
     survey: Status,
     findings: Findings,
+    decisions: Vec<Decision>,
     /// What was not searched.
     gaps: Vec<String>,
     /// The address of the same search in all records, if it has left some out.
@@ -46,6 +48,7 @@ pub fn show(console: &Console, params: &Params) -> Page {
     if let Some(record_id) = &query.record_id
         && record_id.len() == RECORD_ID_LEN
         && (query.is_only_record_id()
+            || !console.decisions.about(record_id).is_empty()
             || (params.visit() != Visit::Poll && exists(console, record_id)))
     {
         return Ok(Redirect::to(&format!("/records/{record_id}")).into_response());
@@ -72,6 +75,7 @@ pub fn show(console: &Console, params: &Params) -> Page {
     let page = Search {
         text: query.text(),
         kind: console.store.kind(),
+        decisions: decisions(console, &query, &findings),
         gaps: gaps(&query, &findings),
         thorough: (findings.search_area != SearchArea::All).then(|| address(params, "", true)),
         first_page: (!query.paging.is_first_page()).then(|| address(params, "", is_thorough)),
@@ -89,6 +93,22 @@ pub fn show(console: &Console, params: &Params) -> Page {
         findings,
     };
     Ok(render(page.survey.code(), &page))
+}
+
+/// The decisions about the records that the search names, by a short ID or by a key and its caller.
+/// The store has nothing left of a released record.
+fn decisions(console: &Console, query: &Query, findings: &Findings) -> Vec<Decision> {
+    let keys = findings.tally.search.store_keys();
+    console.decisions.about_any(|record_id| {
+        (has_short_id(query) && query.matches_record_id(record_id))
+            || keys.contains(&[&console.key_prefix, record_id].concat())
+    })
+}
+
+/// Fewer digits, such as those of an order number, often begin an ID by chance.
+fn has_short_id(query: &Query) -> bool {
+    let record_id = query.record_id.as_ref();
+    record_id.is_some_and(|record_id| record_id.len() >= words::SHORT_ID_LEN)
 }
 
 /// Says which rows the page has, unless it has all.
@@ -163,9 +183,7 @@ fn gaps(query: &Query, findings: &Findings) -> Vec<String> {
         };
     }
 
-    // Fewer digits, such as those of an order number, often begin an ID by chance.
-    let is_short_id = |record_id: &String| record_id.len() >= words::SHORT_ID_LEN;
-    if query.record_id.as_ref().is_some_and(is_short_id) && findings.tally.alike.count() > 0 {
+    if has_short_id(query) && findings.tally.alike.count() > 0 {
         return Vec::new();
     }
 
