@@ -48,6 +48,16 @@ fn path_normalization_is_a_note_if_another_spelling_may_reach_another_rule() {
     assert_eq!(minimal.severities(CODE), ["note"]);
 }
 
+/// `init` writes such a pair of rules.
+#[test]
+fn path_normalization_is_quiet_if_the_method_alone_chooses_the_rule() {
+    let other = r#""rules": [ { "name": "put", "match": { "methods": ["PUT", "DELETE"], "path": { "prefix": "/payments" } }, "scope": "shared" },"#;
+
+    let minimal = minimal_with("prefix: /", FORWARDS).configured(r#""rules": ["#, other);
+
+    assert_eq!(minimal.severities(CODE), [""; 0]);
+}
+
 #[test]
 fn path_normalization_is_a_warning_if_a_script_may_choose_the_route() {
     let script = "default_source_code: { inline_string: 'function envoy_on_request(h) h:headers():add(\"x-canary\", h:headers():get(\":path\")) end' }";

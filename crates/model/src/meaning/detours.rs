@@ -114,7 +114,7 @@ impl Detours {
                 .in_front()
                 .into_iter()
                 .any(|filter| !filter.is_generated() && filter.may_reroute());
-        let among_rules = if position.config.rules.len() > 1 {
+        let among_rules = if rules_share_a_method(position.config) {
             Self::Harmless
         } else {
             Self::Impossible
@@ -125,6 +125,14 @@ impl Detours {
             .map(|treatments| treatments.detours(may_reroute))
             .fold(among_rules, Self::max)
     }
+}
+
+/// Whether two rules take the same method. Otherwise the method alone chooses the rule.
+fn rules_share_a_method(config: &Config) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut methods = config.rules.iter().flat_map(|rule| &rule.matcher.methods);
+
+    methods.any(|method| !seen.insert(method))
 }
 
 /// Describes all that a route asks of the path.
