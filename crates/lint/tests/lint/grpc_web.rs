@@ -18,7 +18,13 @@ fn a_rule_that_refuses_grpc_web_below_a_prefix_gets_a_warning() {
         ("/grpc/", "prefix: /", FORWARDS, http2, true),
         ("/api/", "prefix: /api/", STRIPS, http2, true),
         ("/api/", "prefix: /api/, grpc: {}", FORWARDS, http2, true),
+        ("/api/", "prefix: /api/", FORWARDS, http2, true),
+        ("/api/", "prefix: /api/", FORWARDS, http1, false),
         ("/api/", "prefix: /api/", STRIPS, http1, false),
+        // `/payments` also covers the calls of a package such as `payments.v1`.
+        ("/payments", "prefix: /", FORWARDS, http2, true),
+        ("/payments", "prefix: /", FORWARDS, http1, false),
+        ("/payments.v1.", "prefix: /", FORWARDS, http1, true),
         ("/api/", "prefix: /grpc/", STRIPS, http2, false),
         ("/api/", "prefix: /, grpc: {}", FORWARDS, http2, false),
     ] {

@@ -2,7 +2,7 @@
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
 use idempotency_model::entries::ANY_METHOD;
-use idempotency_model::envoy::{Cluster, FilterPosition, Route};
+use idempotency_model::envoy::{Cluster, FilterPosition, Route, RouteTable};
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use idempotency_model::paths::route_table;
 
@@ -30,7 +30,10 @@ fn refuses(rule: &Rule) -> bool {
 
 /// Finds a rule that refuses the calls of some gRPC service. The path of a service without a
 /// package looks like any other, so it counts only if the rule's path begins with a capital.
-fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
+///
+/// With `is_http1`, no call could work on the rules' routes. A rule such as `/payments`, which
+/// covers a package like `payments.v1` only by chance, is then left out.
+fn rule_refusing_any_call(config: &Config, is_http1: bool) -> Option<&Rule> {
     let route = |path| RouteMatch {
         path: RoutePath::Regex(path),
         ..RouteMatch::default()
@@ -44,9 +47,45 @@ fn rule_refusing_any_call(config: &Config) -> Option<&Rule> {
             .is_some_and(u8::is_ascii_uppercase)
     };
 
-    refusing_rule(&rules(config), &route(ANY_METHOD)).or_else(|| {
+    let is_for_calls = |rule: &Rule| {
+        let beginning = rule.matcher.path.beginning();
+        !is_http1 || matches!(beginning, "" | "/") || beginning.contains('.')
+    };
+    let for_calls = RuleSet::filtered(config, |rule| refuses(rule) && is_for_calls(rule));
+
+    refusing_rule(&for_calls, &route(ANY_METHOD)).or_else(|| {
         let named = RuleSet::filtered(config, |rule| refuses(rule) && has_capital(rule));
         refusing_rule(&named, &route("/[A-Za-z0-9_]+/[A-Za-z0-9_]+"))
+    })
+}
+
+/// Whether the files show that all requests of the refusing rules leave Envoy as they are, over
+/// HTTP/1.
+fn refuses_only_http1(position: FilterPosition<'_>) -> bool {
+    let Some(table) = position.manager.routes(position.manifest) else {
+        return false;
+    };
+    let has_bridge = position
+        .behind()
+        .into_iter()
+        .any(|entry| entry.is_extension("grpc_http1_reverse_bridge"));
+
+    let refusing = rules(position.config);
+    let mut is_http1 = !has_bridge && RouteTable::from(&table.node).lists_all_routes();
+    route_table::walk_calls(&table.node, position.config, |visited| {
+        is_http1 &= !may_speak_http2(position, visited.route())
+            || visited.overlap(&refusing) == Overlap::No;
+    });
+
+    is_http1
+}
+
+fn may_speak_http2(position: FilterPosition<'_>, route: Route<'_>) -> bool {
+    let speaks_only_http1 =
+        |name| Cluster::named(position.manifest, name).is_some_and(Cluster::speaks_only_http1);
+
+    route.action().is_some_and(|action| {
+        !action.names_all_clusters() || !action.clusters().all(speaks_only_http1)
     })
 }
 
@@ -81,8 +120,8 @@ fn rule_refusing_prefixed_calls(position: FilterPosition<'_>) -> Option<&Rule> {
     found
 }
 
-/// Whether a route for a part of the paths takes only gRPC, or rewrites the path for a cluster that
-/// may speak HTTP/2.
+/// Whether a route for a part of the paths takes only gRPC, leads to a cluster that speaks only
+/// HTTP/2, or rewrites the path for one that may speak it.
 fn is_for_prefixed_calls(position: FilterPosition<'_>, route: Route<'_>) -> bool {
     let condition = route.condition();
     let Some(action) = route.action() else {
@@ -92,11 +131,15 @@ fn is_for_prefixed_calls(position: FilterPosition<'_>, route: Route<'_>) -> bool
         return false;
     }
 
-    let speaks_only_http1 =
-        |name| Cluster::named(position.manifest, name).is_some_and(Cluster::speaks_only_http1);
-    let may_speak_http2 = !action.names_all_clusters() || !action.clusters().all(speaks_only_http1);
+    // The protocol of an internal listener says nothing about the service.
+    let has_http2_service = action
+        .clusters()
+        .filter_map(|name| Cluster::named(position.manifest, name))
+        .any(|cluster| cluster.speaks_only_http2() && cluster.any_internal_target().is_none());
 
-    condition.takes_only_grpc() || (action.path_rewrite().is_some() && may_speak_http2)
+    condition.takes_only_grpc()
+        || has_http2_service
+        || (action.path_rewrite().is_some() && may_speak_http2(position, route))
 }
 
 /// The rule among [`rules`] that gets calls of a route.
@@ -107,6 +150,17 @@ pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Opti
     };
     let (overlap, rule) = refusing.overlap_with(&calls, |_| true);
     if overlap == Overlap::Yes { rule } else { None }
+}
+
+/// Finds a rule that refuses the calls of the translator with this code.
+fn rule_refusing_calls(position: FilterPosition<'_>, code: Code) -> Option<&Rule> {
+    // The transcoder gives each call the path of its method.
+    if code == Code::GrpcTranscoder {
+        return rule_refusing_any_call(position.config, false);
+    }
+
+    rule_refusing_any_call(position.config, refuses_only_http1(position))
+        .or_else(|| rule_refusing_prefixed_calls(position))
 }
 
 /// Warns if a filter of the chain makes gRPC calls of other requests, and a rule refuses those
@@ -120,11 +174,7 @@ pub fn check(position: FilterPosition<'_>, report: &mut Report) {
         if let Some((name, code)) = TRANSLATORS
             .into_iter()
             .find(|(name, _)| entry.is_extension(name))
-            && let Some(rule) = rule_refusing_any_call(position.config).or_else(|| {
-                // The transcoder gives each call the path of its method.
-                let keeps_path = code != Code::GrpcTranscoder;
-                keeps_path.then(|| rule_refusing_prefixed_calls(position))?
-            })
+            && let Some(rule) = rule_refusing_calls(position, code)
         {
             let message = format!(
                 "the chain has {name}, and rule {} refuses every gRPC call that it covers",
