@@ -398,15 +398,17 @@ fn a_body_is_shown_as_it_is_compared() {
 }
 
 #[test]
-fn a_keys_place_in_the_body_has_one_preposition() {
+fn a_keys_place_in_the_body_is_called_a_field() {
     let scratch = Scratch::new();
     let plugin = r#"{"store": {"shared_data": {}}, "rules": [{"name": "a", "scope": "shared", "key": {"from": [{"body": "/id"}]}}]}"#;
     let file = scratch.put("plugin.json", plugin);
     let json = "content-type: application/json";
     let explain = |data| run(&["explain", &file, "--path", "/", "-H", json, "--data", data]);
 
-    explain("{}").expect(exit::FINDINGS, "none: not in the body /id");
-    explain(r#"{"id": "e1"}"#).expect(0, "from the body /id");
+    explain("{}")
+        .expect(exit::FINDINGS, "none: not in the body field /id")
+        .expect(exit::FINDINGS, "Send the body field /id with a value");
+    explain(r#"{"id": "e1"}"#).expect(0, "from the body field /id");
 }
 
 #[test]
