@@ -6,9 +6,11 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
+use idempotency_model::entries::RouteEntry;
 use idempotency_model::gateway::Attachment;
 use idempotency_model::istio::{Extension, Proxies};
 use idempotency_model::kubernetes::Index;
+use idempotency_model::paths::nearby::NearbyRoutes;
 use idempotency_model::target_proxies::TargetProxies;
 
 use super::mesh::bypass::{self, Protection};
@@ -22,20 +24,29 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     let index = Index::new(manifest);
     istio::check_instances(&index, report);
 
+    let in_mesh = || loaded.iter().filter(|(filter, _)| filter.chain.is_none());
+    let entries = RouteEntry::all(&index);
+    let nearby = NearbyRoutes::new(&entries, in_mesh().map(|(_, config)| config));
+
     let mut on_istio = Vec::new();
     let mut on_envoy_gateway = Vec::new();
-    for (filter, config) in loaded.iter().filter(|(filter, _)| filter.chain.is_none()) {
+    for ((filter, config), roots) in in_mesh().zip(nearby.roots()) {
         let loader = index.loader(filter);
         if let Some(extension) = loader.and_then(|loader| Extension::from_loader(filter, loader)) {
-            istio::check_filter(&index, extension, filter, config, report);
-            on_istio.push((filter, config, Proxies::new(&index, extension)));
+            istio::check_filter(&index, roots, extension, filter, config, report);
+            on_istio.push((filter, config, roots, Proxies::new(&index, extension)));
         } else if filter.host == Host::EnvoyGateway
             && let Some(policy) = loader
         {
-            envoy_gateway::check_filter(&index, policy.into(), filter, config, report);
-            on_envoy_gateway.push((filter, config, Attachment::new(&index, policy.into())));
+            envoy_gateway::check_filter(&index, roots, policy.into(), filter, config, report);
+            on_envoy_gateway.push((
+                filter,
+                config,
+                roots,
+                Attachment::new(&index, policy.into()),
+            ));
         } else {
-            mesh::routes::check(&index, &TargetProxies::Unknown, config, report);
+            mesh::routes::check(&index, roots, &TargetProxies::Unknown, config, report);
         }
     }
 
@@ -48,20 +59,22 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
 
     // One filter may protect a route that leads around another, so these checks need them all.
     let mut protections = Vec::new();
-    for (filter, config, proxies) in &on_istio {
+    for (filter, config, roots, proxies) in &on_istio {
         let target_proxies = TargetProxies::Istio(proxies);
-        protections.push(Protection::new(&index, filter, config, target_proxies));
+        protections.push(Protection::new(roots, filter, config, target_proxies));
     }
-    for (filter, config, attachment) in &on_envoy_gateway {
+    for (filter, config, roots, attachment) in &on_envoy_gateway {
         let target_proxies = TargetProxies::EnvoyGateway(attachment);
-        protections.push(Protection::new(&index, filter, config, target_proxies));
+        protections.push(Protection::new(roots, filter, config, target_proxies));
     }
 
+    let rewriting = rewrites::find_all(&index, &entries);
     for protection in &protections {
         bypass::check(&index, protection, &protections, report);
-        rewrites::check(&index, protection, &protections, report);
+        rewrites::check(&index, &rewriting, protection, &protections, report);
         route_tables::check(
             &index,
+            protection.roots,
             &protection.target_proxies,
             protection.config,
             report,

@@ -11,6 +11,7 @@ pub mod combinations;
 pub mod first_match;
 pub mod keyed;
 mod mesh_match;
+pub mod nearby;
 pub(crate) mod outline;
 pub mod overlap;
 pub mod path_set;

@@ -19,6 +19,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Filter;
 use idempotency_model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
 use idempotency_model::kubernetes::Index;
+use idempotency_model::paths::nearby::Roots;
 use idempotency_model::target_proxies::TargetProxies;
 
 use super::envoy::hidden_metrics;
@@ -40,6 +41,7 @@ const DRAIN: drain::Texts = drain::Texts {
 /// Runs all checks for a filter that an `EnvoyExtensionPolicy` loads.
 pub fn check_filter<'m>(
     index: &Index<'m>,
+    roots: &Roots<'_, 'm>,
     policy: EnvoyExtensionPolicy<'m>,
     filter: &Filter,
     config: &Config,
@@ -66,6 +68,7 @@ pub fn check_filter<'m>(
 
     let longest = routes::check(
         index,
+        roots,
         &TargetProxies::EnvoyGateway(&attachment),
         config,
         report,

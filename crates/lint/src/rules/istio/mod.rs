@@ -20,6 +20,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Filter;
 use idempotency_model::istio::{Extension, Proxies};
 use idempotency_model::kubernetes::Index;
+use idempotency_model::paths::nearby::Roots;
 use idempotency_model::target_proxies::TargetProxies;
 
 use super::mesh::{drain, hosts, routes};
@@ -47,6 +48,7 @@ pub fn check_instances(index: &Index<'_>, report: &mut Report) {
 /// Runs the checks for a filter with a valid configuration that an Istio resource loads.
 pub fn check_filter<'m>(
     index: &Index<'m>,
+    roots: &Roots<'_, 'm>,
     resource: Extension<'m>,
     filter: &Filter,
     config: &Config,
@@ -67,7 +69,13 @@ pub fn check_filter<'m>(
     jwt::check(index, &proxies, filter, config, report);
     replicas::check(index, &proxies, filter, config, report);
 
-    let longest = routes::check(index, &TargetProxies::Istio(&proxies), config, report);
+    let longest = routes::check(
+        index,
+        roots,
+        &TargetProxies::Istio(&proxies),
+        config,
+        report,
+    );
     drain::check(
         proxies.drain_time(index),
         longest,

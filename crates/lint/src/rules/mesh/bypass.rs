@@ -9,6 +9,7 @@ use idempotency_manifest::Filter;
 use idempotency_model::entries::{RouteEntry, Source};
 use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
 use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
+use idempotency_model::paths::nearby::Roots;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::target_proxies::TargetProxies;
 
@@ -22,9 +23,11 @@ pub struct Protection<'a, 'm> {
     pub filter: &'a Filter,
     pub config: &'a Config,
     pub target_proxies: TargetProxies<'a, 'm>,
+    /// The routes that are worth comparing with its rules.
+    pub roots: &'a Roots<'a, 'm>,
     /// The entries that may take the paths of its enforced rules. Empty for sidecars, since no route
     /// leads around those.
-    pub entries: Vec<RouteEntry<'m>>,
+    pub entries: Vec<&'a RouteEntry<'m>>,
 }
 
 /// A policy of Envoy Gateway that replaces the filter's on a route.
@@ -54,7 +57,7 @@ pub fn check<'m>(
     let mut protected = Vec::new();
     let mut unprotected = Vec::new();
 
-    for entry in &own.entries {
+    for &entry in &own.entries {
         if !entry.may_be_in(index, &own.target_proxies) {
             unprotected.push((entry, Cause::OtherProxies));
             continue;
@@ -85,13 +88,13 @@ pub fn check<'m>(
 
 impl<'a, 'm> Protection<'a, 'm> {
     pub fn new(
-        index: &Index<'m>,
+        roots: &'a Roots<'a, 'm>,
         filter: &'a Filter,
         config: &'a Config,
         target_proxies: TargetProxies<'a, 'm>,
     ) -> Self {
         let entries = if target_proxies.routes_by_host() || target_proxies.is_waypoint() {
-            covered_entries(index, config, &RuleSet::enforced(config))
+            covered_entries(roots, config, &RuleSet::enforced(config))
         } else {
             Vec::new()
         };
@@ -100,6 +103,7 @@ impl<'a, 'm> Protection<'a, 'm> {
             filter,
             config,
             target_proxies,
+            roots,
             entries,
         }
     }

@@ -5,18 +5,20 @@ use idempotency_model::entries::{RouteEntry, Source, matches, overlap};
 use idempotency_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, Target};
 use idempotency_model::istio::VirtualRoute;
 use idempotency_model::kubernetes::Index;
+use idempotency_model::paths::nearby::Roots;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 
 use super::shadowing;
 
 /// Lists the entries at which the paths of `rules` may end, on any host and proxy. Other routes are
 /// judged by these, so a delegate that may be unused is left out.
-pub fn covered_entries<'m>(
-    index: &Index<'m>,
+pub fn covered_entries<'a, 'm>(
+    roots: &Roots<'a, 'm>,
     config: &Config,
     rules: &RuleSet<'_>,
-) -> Vec<RouteEntry<'m>> {
-    shadowing::mark(RouteEntry::all(index), config)
+) -> Vec<&'a RouteEntry<'m>> {
+    shadowing::mark(roots, config)
+        .into_iter()
         .filter(|(entry, is_shadowed)| match entry.source {
             Source::Virtual { route, .. } => !is_shadowed && !route.delegates(),
             Source::GatewayApi { .. } => true,

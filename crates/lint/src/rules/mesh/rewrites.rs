@@ -22,6 +22,13 @@ struct Paths {
     is_prefix: bool,
 }
 
+/// An entry that rewrites the path.
+pub struct Rewriting<'m> {
+    entry: &'m RouteEntry<'m>,
+    /// `None` stands for an `HTTPRouteFilter` that the files lack.
+    rewrites: Vec<Option<Rewrite<'m>>>,
+}
+
 /// What a rewrite makes of the requests of one condition of a route.
 struct Mapping<'m> {
     entry: &'m RouteEntry<'m>,
@@ -38,6 +45,7 @@ struct Mapping<'m> {
 /// client's path.
 pub fn check<'m>(
     index: &Index<'m>,
+    rewriting: &[Rewriting<'m>],
     own: &Protection<'_, 'm>,
     all: &[Protection<'_, 'm>],
     report: &mut Report,
@@ -48,8 +56,7 @@ pub fn check<'m>(
         return;
     }
 
-    let entries = RouteEntry::all(index);
-    let mut mappings = mappings(index, &entries, report);
+    let mut mappings = mappings(rewriting, report);
     mappings.retain(|mapping| {
         if is_waypoint || mapping.entry.lacks_root() {
             mapping.entry.may_be_in(index, &own.target_proxies)
@@ -155,12 +162,9 @@ fn warn(entry: &RouteEntry<'_>, client: &Paths, report: &mut Report) {
     );
 }
 
-fn mappings<'m>(
-    index: &Index<'m>,
-    entries: &'m [RouteEntry<'m>],
-    report: &mut Report,
-) -> Vec<Mapping<'m>> {
-    let mut mappings = Vec::new();
+/// Lists the entries that rewrite the path.
+pub fn find_all<'m>(index: &Index<'m>, entries: &'m [RouteEntry<'m>]) -> Vec<Rewriting<'m>> {
+    let mut all = Vec::new();
 
     for entry in entries {
         let rewrites = match entry.source {
@@ -176,11 +180,23 @@ fn mappings<'m>(
             Source::GatewayApi { .. } => continue,
         };
 
+        if !rewrites.is_empty() {
+            all.push(Rewriting { entry, rewrites });
+        }
+    }
+
+    all
+}
+
+fn mappings<'m>(rewriting: &[Rewriting<'m>], report: &mut Report) -> Vec<Mapping<'m>> {
+    let mut mappings = Vec::new();
+
+    for Rewriting { entry, rewrites } in rewriting {
         if entry.lacks_delegate {
             report.add_unchecked("the rewrites of a delegate that the files lack");
         }
 
-        for rewrite in rewrites {
+        for &rewrite in rewrites {
             let Some(rewrite) = rewrite else {
                 report.add_unchecked("the rewrites of an HTTPRouteFilter that the files lack");
                 continue;

@@ -9,6 +9,7 @@ use idempotency_model::execution::ExecutionTarget;
 use idempotency_model::gateway::{Gateway, Listener, Merging};
 use idempotency_model::istio::{IstioGateway, Server, VirtualService};
 use idempotency_model::kubernetes::{Index, Location, Resource, is_same_id};
+use idempotency_model::paths::nearby::Roots;
 use idempotency_model::paths::overlap::RuleSet;
 use idempotency_model::target_proxies::TargetProxies;
 
@@ -31,13 +32,14 @@ struct TableCheck<'a, 'm> {
     target_proxies: &'a TargetProxies<'a, 'm>,
     rules: RuleSet<'a>,
     listeners: Vec<GatewayListener<'m>>,
-    detached_routes: Vec<RouteEntry<'m>>,
+    detached_routes: Vec<&'a RouteEntry<'m>>,
 }
 
 /// Warns if an execution listener uses a route table that the filter's Gateways don't have, or that
 /// forwards no covered request. Reports nothing if none of those Gateways is in the files.
 pub fn check<'m>(
     index: &Index<'m>,
+    roots: &Roots<'_, 'm>,
     target_proxies: &TargetProxies<'_, 'm>,
     config: &Config,
     report: &mut Report,
@@ -53,7 +55,7 @@ pub fn check<'m>(
     let rules = RuleSet::filtered(config, |rule| {
         rule.execute_timeout().is_some() && !rule.is_direct
     });
-    let mut detached_routes = covered_entries(index, config, &rules);
+    let mut detached_routes = covered_entries(roots, config, &rules);
     detached_routes
         .retain(|entry| entry.may_be_in(index, target_proxies) && entry.may_take(&rules));
 
@@ -124,7 +126,7 @@ impl<'m> TableCheck<'_, 'm> {
                     .iter()
                     .any(|listener| self.leads_to(*listener, route))
         };
-        if !routes.is_empty() && !routes.iter().any(is_forwarded) {
+        if !routes.is_empty() && !routes.iter().copied().any(is_forwarded) {
             warn(&listeners, table, "forwards no covered request", report);
         }
     }

@@ -10,6 +10,7 @@ use idempotency_model::envoy::{GuardGap, names_retry_header};
 use idempotency_model::gateway::{BackendTrafficPolicy, GrpcRoute, HttpRoute};
 use idempotency_model::istio::VirtualService;
 use idempotency_model::kubernetes::{Id, Index};
+use idempotency_model::paths::nearby::Roots;
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use idempotency_model::target_proxies::TargetProxies;
 
@@ -57,6 +58,7 @@ struct Exposure<'a> {
 /// Checks the routes that take covered requests, and returns their longest timeout.
 pub fn check<'m>(
     index: &Index<'m>,
+    roots: &Roots<'_, 'm>,
     target_proxies: &TargetProxies<'_, 'm>,
     config: &Config,
     report: &mut Report,
@@ -93,11 +95,11 @@ pub fn check<'m>(
     };
 
     let refusing = LazyCell::new(|| refused::rules(config));
-    for (entry, is_shadowed) in shadowing::mark(RouteEntry::all(index), config) {
+    for (entry, is_shadowed) in shadowing::mark(roots, config) {
         if entry.resource.is::<GrpcRoute>() {
-            walk.check_grpc_entry(&entry, &refusing, report);
+            walk.check_grpc_entry(entry, &refusing, report);
         } else {
-            walk.check_http_entry(&entry, is_shadowed, report);
+            walk.check_http_entry(entry, is_shadowed, report);
         }
     }
     walk.check_traffic_policies(report);

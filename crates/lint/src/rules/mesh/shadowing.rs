@@ -5,20 +5,17 @@ use idempotency::config::{Config, PathMatcher};
 use idempotency_model::entries::{MergedCondition, RouteEntry, Source};
 use idempotency_model::gateway::HttpRoute;
 use idempotency_model::istio::VirtualMatch;
+use idempotency_model::paths::nearby::Roots;
 use idempotency_model::paths::overlap::{RouteMatch, RoutePath};
 
-/// Pairs each of [`RouteEntry::all`] with whether another entry of its root shadows it.
-pub fn mark<'m>(
-    entries: Vec<RouteEntry<'m>>,
-    config: &Config,
-) -> impl Iterator<Item = (RouteEntry<'m>, bool)> {
+/// Pairs each entry with whether another entry of its root shadows it.
+pub fn mark<'a, 'm>(roots: &Roots<'a, 'm>, config: &Config) -> Vec<(&'a RouteEntry<'m>, bool)> {
     let paths = RulePaths::new(config);
-    let are_shadowed: Vec<bool> = entries
-        .chunk_by(|left, right| std::ptr::eq(left.root().node(), right.root().node()))
-        .flat_map(|of_root| paths.are_shadowed(of_root))
-        .collect();
 
-    entries.into_iter().zip(are_shadowed)
+    roots
+        .iter()
+        .flat_map(|&entries| entries.iter().zip(paths.are_shadowed(entries)))
+        .collect()
 }
 
 /// What the paths of all active rules have in common.

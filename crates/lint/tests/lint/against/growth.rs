@@ -194,3 +194,50 @@ fn a_catch_all_behind_the_routes_of_the_rules_adds_little_work() {
     println!("{without}, then {with}");
     assert!(with < 2 * without, "{without}, then {with}");
 }
+
+/// The allocations of checking a mesh in which each service has its own filter and unsafe retries.
+fn check_mesh(services: usize) -> usize {
+    let resources = (0..services).map(|number| {
+        format!(
+            "---
+apiVersion: extensions.istio.io/v1alpha1
+kind: WasmPlugin
+metadata: {{ name: idempotency-{number}, namespace: shop }}
+spec:
+  selector: {{ matchLabels: {{ app: s{number} }} }}
+  pluginConfig:
+    store: {{ shared_data: {{}} }}
+    rules: [{{ name: pay, match: {{ path: {{ prefix: /r{number}/ }} }}, scope: shared }}]
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {{ name: s{number}, namespace: shop }}
+spec:
+  hosts: [s{number}]
+  http:
+  - match: [{{ uri: {{ regex: '/r{number}/[^/]+/pay' }} }}]
+    route: [{{ destination: {{ host: s{number} }} }}]
+    retries: {{ attempts: 2, retryOn: 5xx }}
+"
+        )
+    });
+    let file = File {
+        name: "mesh.yaml".to_owned(),
+        bytes: resources.collect::<String>().into_bytes(),
+    };
+
+    let before = ALLOCATIONS.get();
+    let mut found = findings(file).unwrap();
+    let allocations = ALLOCATIONS.get() - before;
+
+    found.retain(|finding| finding.code == Code::RouteRetries);
+    assert_eq!(found.len(), services);
+    allocations
+}
+
+#[test]
+fn four_times_the_filters_and_routes_of_a_mesh_take_four_times_the_work() {
+    let (few, many) = (check_mesh(15), check_mesh(60));
+
+    assert!(2 * many < 9 * few, "{few}, then {many}");
+}
