@@ -314,6 +314,16 @@ async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
     operator.change(&key, &[("action", "forget")]).await;
     let page = operator.search("key=cafe caller=acme").await;
     assert!(page.part("decided").contains("forgotten by ann"));
+
+    // The decision answers the search, and also one for the short ID.
+    let short_id = &key[PREFIX.len()..][..8];
+    for page in [page, operator.search(short_id).await] {
+        let text = page.text();
+        assert!(text.contains("forgotten by ann"), "{text}");
+        for doubt in ["Nothing was found", "No record matches", "Not searched"] {
+            assert!(!text.contains(doubt), "{text}");
+        }
+    }
 }
 
 #[tokio::test]

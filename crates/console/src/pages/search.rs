@@ -72,11 +72,18 @@ pub fn show(console: &Console, params: &Params) -> Page {
     let last_row = listed.rows().last().filter(|_| has_next_page);
     let next_page = last_row.map(|row| address(params, &Paging::cursor(row), is_thorough));
 
+    let decisions = decisions(console, &query, &findings);
+    let gaps = if !decisions.is_empty() && has_read_what_it_names(&query, &findings) {
+        Vec::new()
+    } else {
+        gaps(&query, &findings)
+    };
+
     let page = Search {
         text: query.text(),
         kind: console.store.kind(),
-        decisions: decisions(console, &query, &findings),
-        gaps: gaps(&query, &findings),
+        decisions,
+        gaps,
         thorough: (findings.search_area != SearchArea::All).then(|| address(params, "", true)),
         first_page: (!query.paging.is_first_page()).then(|| address(params, "", is_thorough)),
         next_page,
@@ -103,6 +110,12 @@ fn decisions(console: &Console, query: &Query, findings: &Findings) -> Vec<Decis
         (has_short_id(query) && query.matches_record_id(record_id))
             || keys.contains(&[&console.key_prefix, record_id].concat())
     })
+}
+
+/// Whether the search names a record and has looked where it would be. A retry may have made a
+/// released record anew.
+fn has_read_what_it_names(query: &Query, findings: &Findings) -> bool {
+    findings.moved == 0 && (findings.search_area == SearchArea::Computed || has_short_id(query))
 }
 
 /// Fewer digits, such as those of an order number, often begin an ID by chance.
