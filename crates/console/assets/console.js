@@ -7,6 +7,12 @@ const WHILE_FOLLOWING_MS = 4000;
 // The newest version of the page, while ticked rows keep it from being shown.
 let heldBack = null;
 
+// The ticks from before the page was left, until they are back. A browser's own memory goes by position.
+let ticksToRestore = history.state?.ticks ?? [];
+
+// Names a record and its state, so a record that has changed gets no tick back.
+const identity = (box) => box.name + box.value;
+
 function planRefresh(page) {
   if (page.querySelector('[data-busy]')) {
     setTimeout(refresh, WHILE_BUSY_MS);
@@ -47,6 +53,7 @@ function show(page) {
       shown.replaceWith(part);
     }
   }
+  restoreTicks();
   if (focused && document.activeElement?.id !== focused) {
     document.getElementById(focused)?.focus({ preventScroll: true });
   }
@@ -70,27 +77,42 @@ function news(page) {
     return `${failure.textContent}.`;
   }
   const count = (root) => root.querySelector('.count')?.textContent ?? '0 records';
-  const rows = (root) => [...root.querySelectorAll('.records input')].map((box) => box.name + box.value).join();
+  const rows = (root) => [...root.querySelectorAll('.records input')].map(identity).join();
   if (count(page) === count(document) && rows(page) === rows(document)) {
     return '';
   }
   return `The list has changed, and has ${count(page)}. Untick all rows to see it.`;
 }
 
-function showIfHeldBack() {
+// The first tick holds the list still, so all wait for rows that a count may yet bring.
+function restoreTicks() {
+  const boxes = [...document.querySelectorAll('.records input')].filter((box) => ticksToRestore.includes(identity(box)));
+  if (boxes.length === ticksToRestore.length || !document.querySelector('[data-busy]')) {
+    boxes.forEach((box) => Object.assign(box, { checked: true }));
+    ticksToRestore = [];
+  }
+}
+
+function noteTicks() {
+  ticksToRestore = [];
+  history.replaceState({ ticks: [...document.querySelectorAll('.records input:checked')].map(identity) }, '');
   if (heldBack) {
     show(heldBack);
   }
 }
 
-document.addEventListener('change', showIfHeldBack);
+document.addEventListener('change', ({ target }) => {
+  if (target.matches('.records input')) {
+    noteTicks();
+  }
+});
 
 document.addEventListener('click', ({ target }) => {
   if (target.id === 'choose-all') {
     const boxes = [...target.form.querySelectorAll('[type=checkbox]')];
     const checked = !boxes.every((box) => box.checked);
     boxes.forEach((box) => Object.assign(box, { checked }));
-    showIfHeldBack();
+    noteTicks();
   }
 });
 
@@ -101,4 +123,5 @@ document.getElementById('confirm')?.addEventListener('click', (event) => {
   }
 });
 
+restoreTicks();
 planRefresh(document);

@@ -44,6 +44,7 @@ async fn many_blocked_payments_and_an_outage_stay_easy_to_handle() {
 
     searches_take_any_state_a_comma_and_a_short_id(&redis, &console, &browser).await;
     a_ticked_list_holds_still(&redis, &console, &browser).await;
+    going_back_ticks_the_same_records(&redis, &browser).await;
     an_outage_is_noticed_and_loses_no_form(&mut redis, &console, &browser).await;
     the_oldest_of_5000_is_two_clicks_away(&redis, &console, &browser).await;
     a_large_release_can_be_checked_and_is_found_afterwards(&console, &browser).await;
@@ -138,6 +139,24 @@ async fn a_ticked_list_holds_still(redis: &Redis, console: &Console, browser: &B
 
     browser.click("input:checked").await;
     assert_eq!(browser.count("#unknown a").await, 2);
+}
+
+/// The overview is open at an address that counts again, and has the previous step's two records.
+async fn going_back_ticks_the_same_records(redis: &Redis, browser: &Browser) {
+    let ticked = "return [...document.querySelectorAll('input:checked')].map((box) => box.name)";
+    browser.click("#unknown input[type=checkbox]").await;
+    let before = browser.run(ticked).await;
+    browser.click("#release-chosen").await;
+    browser.wait_for("#confirm").await;
+
+    // The new record takes the place of the ticked row.
+    redis.blocking().failed(3);
+    browser.chromium.client.back().await.unwrap();
+    browser.wait_for("input:checked").await;
+    assert_eq!(browser.run(ticked).await, before);
+
+    browser.click("input:checked").await;
+    wait_for_text(browser, "#unknown", "3 records").await;
 }
 
 /// The overview stays open in one tab, and a preview in another.
