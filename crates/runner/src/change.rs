@@ -16,6 +16,10 @@ pub struct History(Vec<Replaced>);
 /// What a change does to retries of earlier requests.
 pub struct Effect {
     pub text: String,
+    /// The text without its advice, which may name the `successor`.
+    pub fact: String,
+    /// The rule that takes the requests of the earlier one.
+    pub successor: Option<String>,
     /// Whether `run` starts with this change only once the user has accepted it.
     pub needs_acceptance: bool,
     /// See [`repeats_for_twin`].
@@ -134,6 +138,8 @@ pub fn effects(old: &Config, new: &Config) -> Vec<Effect> {
         needs_acceptance: change.kind == Kind::Scope && change.is_certain,
         is_repetition: changes.iter().any(|main| repeats_for_twin(change, main)),
         text: describe(change),
+        fact: change.message.clone(),
+        successor: change.rule_names.get(1).cloned(),
     };
     changes.iter().map(effect).collect()
 }

@@ -56,6 +56,11 @@ pub enum Event<'a> {
     /// The previous configuration stays in use.
     NotReloaded(&'a Error),
     Warning(&'a str),
+    /// The same warnings twice: one by one for programs, and with equal ones grouped for people.
+    Warnings {
+        each: &'a [String],
+        grouped: &'a [String],
+    },
     /// A POST without a key has passed, because no rule covers it. `more` have done so since the
     /// last of these events.
     Uncovered {

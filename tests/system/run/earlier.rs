@@ -213,6 +213,39 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn equal_warnings_are_grouped_in_the_text_and_not_in_json() {
+    let shop = Service::new("records.db").await;
+    let running = shop.start(&json!({})).await;
+    assert!(running.ask(&new_payment("/pay").1).await.ran());
+    assert_eq!(warnings_at_stop(running).await, "");
+
+    // Five rules with another fingerprint take requests from the earlier one.
+    let file = shop.folder.path().join("idempotency.yaml");
+    let mut config: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    for number in 0..5 {
+        let rule = json!({
+            "name": format!("part-{number}"),
+            "match": { "path": { "prefix": format!("/{number}") } },
+            "fingerprint": { "headers": ["x-a"] },
+        });
+        config["rules"].as_array_mut().unwrap().insert(number, rule);
+    }
+    shop.folder.put("idempotency.yaml", &config.to_string());
+
+    let mut as_text = command(&["run"]);
+    shop.prepare(&mut as_text);
+    let running = Running::spawn(as_text).await;
+    running
+        .wait_output("the same applies to 4 more places, such as rule part-1")
+        .await;
+    let said = warnings_at_stop(running).await;
+    assert_eq!(said.matches("another fingerprint").count(), 1, "{said}");
+
+    let said = warnings_at_stop(Running::from_command(shop.command()).await).await;
+    assert_eq!(said.matches("another fingerprint").count(), 5, "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_refuses_the_note_only_causes_a_warning() {
     let redis = Redis::start().await;
     // The user may access only keys that end in a hexadecimal digit: the records, but not the note.

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use idempotency_lint::repeats;
+
 use super::Flags;
 use crate::change::{self, Effect};
+use crate::event::Event;
 use crate::journal::{self, Configuration, Earlier, Followed};
 
 /// The statistics of which one is above 0 once a request has got a record.
@@ -39,22 +42,40 @@ impl Flags<'_> {
             return;
         };
         for earlier in &followed.earlier {
-            let effects = match &earlier.config {
+            let mut effects = match &earlier.config {
                 Some(config) => change::effects(config, &current),
                 None => vec![Effect {
                     text: UNREADABLE.to_owned(),
+                    fact: UNREADABLE.to_owned(),
+                    successor: None,
                     needs_acceptance: false,
                     is_repetition: false,
                 }],
             };
-            for effect in effects {
-                if self.told.effects.insert(effect.text.clone()) && !effect.is_repetition {
-                    // A store that was away has refused nothing.
-                    let is_accepted = effect.needs_acceptance && !had_failure;
-                    self.warn(&self.describe_effect(earlier, &effect.text, is_accepted));
-                }
-            }
+            effects.retain(|effect| {
+                self.told.effects.insert(effect.text.clone()) && !effect.is_repetition
+            });
+            self.warn_of_effects(earlier, &effects, had_failure);
         }
+    }
+
+    fn warn_of_effects(&self, earlier: &Earlier, effects: &[Effect], had_failure: bool) {
+        let describe = |effect: &Effect| {
+            // A store that was away has refused nothing.
+            let is_accepted = effect.needs_acceptance && !had_failure;
+            self.describe_effect(earlier, &effect.text, is_accepted)
+        };
+        let place = |effect: &Effect| effect.successor.as_ref().map(|name| format!("rule {name}"));
+
+        let each: Vec<String> = effects.iter().map(describe).collect();
+        let grouped: Vec<String> = repeats::group(&Vec::from_iter(effects), |effect| &effect.fact)
+            .iter()
+            .map(|group| describe(group.first) + &group.describe_others(place))
+            .collect();
+        self.reporter.event(Event::Warnings {
+            each: &each,
+            grouped: &grouped,
+        });
     }
 
     /// Keeps the running configuration in the store's history. Only a failure is reported: other

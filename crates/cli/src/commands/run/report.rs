@@ -87,6 +87,11 @@ impl Reporter for TerminalReporter {
             Event::Reloaded { file } => self.print_reloaded(file),
             Event::NotReloaded(error) => self.print_not_reloaded(error),
             Event::Warning(message) => self.print_warning(message),
+            Event::Warnings { each, grouped } => {
+                for message in if self.is_json { each } else { grouped } {
+                    self.print_warning(message);
+                }
+            }
             Event::Renewed => self.print(
                 "renewed",
                 json!({}),
