@@ -16,6 +16,7 @@ pub mod istio;
 pub mod kubernetes;
 pub mod meaning;
 pub mod mesh_retries;
+pub mod nearby;
 pub mod paths;
 pub mod rewrite;
 pub mod target_proxies;

@@ -10,7 +10,7 @@ use idempotency_model::entries::RouteEntry;
 use idempotency_model::gateway::Attachment;
 use idempotency_model::istio::{Extension, Proxies};
 use idempotency_model::kubernetes::Index;
-use idempotency_model::paths::nearby::NearbyRoutes;
+use idempotency_model::nearby::NearbyRoutes;
 use idempotency_model::target_proxies::TargetProxies;
 
 use super::mesh::bypass::{self, Protection};

@@ -11,7 +11,6 @@ pub mod combinations;
 pub mod first_match;
 pub mod keyed;
 mod mesh_match;
-pub mod nearby;
 pub(crate) mod outline;
 pub mod overlap;
 pub mod path_set;

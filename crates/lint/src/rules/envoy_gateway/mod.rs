@@ -19,7 +19,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Filter;
 use idempotency_model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
 use idempotency_model::kubernetes::Index;
-use idempotency_model::paths::nearby::Roots;
+use idempotency_model::nearby::Roots;
 use idempotency_model::target_proxies::TargetProxies;
 
 use super::envoy::hidden_metrics;

@@ -20,7 +20,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Filter;
 use idempotency_model::istio::{Extension, Proxies};
 use idempotency_model::kubernetes::Index;
-use idempotency_model::paths::nearby::Roots;
+use idempotency_model::nearby::Roots;
 use idempotency_model::target_proxies::TargetProxies;
 
 use super::mesh::{drain, hosts, routes};

@@ -9,7 +9,7 @@ use idempotency_manifest::Filter;
 use idempotency_model::entries::{RouteEntry, Source};
 use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
 use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
-use idempotency_model::paths::nearby::Roots;
+use idempotency_model::nearby::Roots;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::target_proxies::TargetProxies;
 

@@ -5,7 +5,7 @@ use idempotency_model::entries::{RouteEntry, Source, matches, overlap};
 use idempotency_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, Target};
 use idempotency_model::istio::VirtualRoute;
 use idempotency_model::kubernetes::Index;
-use idempotency_model::paths::nearby::Roots;
+use idempotency_model::nearby::Roots;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 
 use super::shadowing;

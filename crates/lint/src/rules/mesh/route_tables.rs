@@ -9,7 +9,7 @@ use idempotency_model::execution::ExecutionTarget;
 use idempotency_model::gateway::{Gateway, Listener, Merging};
 use idempotency_model::istio::{IstioGateway, Server, VirtualService};
 use idempotency_model::kubernetes::{Index, Location, Resource, is_same_id};
-use idempotency_model::paths::nearby::Roots;
+use idempotency_model::nearby::Roots;
 use idempotency_model::paths::overlap::RuleSet;
 use idempotency_model::target_proxies::TargetProxies;
 

@@ -10,7 +10,7 @@ use idempotency_model::envoy::{GuardGap, names_retry_header};
 use idempotency_model::gateway::{BackendTrafficPolicy, GrpcRoute, HttpRoute};
 use idempotency_model::istio::VirtualService;
 use idempotency_model::kubernetes::{Id, Index};
-use idempotency_model::paths::nearby::Roots;
+use idempotency_model::nearby::Roots;
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use idempotency_model::target_proxies::TargetProxies;
 

@@ -5,7 +5,7 @@ use idempotency::config::{Config, PathMatcher};
 use idempotency_model::entries::{MergedCondition, RouteEntry, Source};
 use idempotency_model::gateway::HttpRoute;
 use idempotency_model::istio::VirtualMatch;
-use idempotency_model::paths::nearby::Roots;
+use idempotency_model::nearby::Roots;
 use idempotency_model::paths::overlap::{RouteMatch, RoutePath};
 
 /// Pairs each entry with whether another entry of its root shadows it.

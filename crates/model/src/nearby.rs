@@ -3,9 +3,9 @@
 
 use idempotency::config::Config;
 
-use super::path_set::PathSet;
-use super::trie::{Hosts, Trie};
 use crate::entries::RouteEntry;
+use crate::paths::path_set::PathSet;
+use crate::paths::trie::{Hosts, Trie};
 
 /// The entries of some roots.
 pub type Roots<'a, 'm> = [&'a [RouteEntry<'m>]];
