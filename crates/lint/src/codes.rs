@@ -71,11 +71,11 @@ codes! {
         meaning: "Requests can reach your service without passing the filter. In an Envoy \
             configuration, a listener or a filter chain without the filter leads to a protected \
             cluster. A route may also rewrite a path that no rule covers into a covered path. \
-            `init` and `protect` stop until you accept either, and also for listeners from LDS. In a \
-            mesh, a Service has no waypoint, is headless, has only TCP or TLS ports, or another \
-            Service selects its pods. Or a gateway's route sends a covered path to a protected \
-            backend without the filter, because the route is not a target of the filter's policy, \
-            has its own policy, or is on another gateway.",
+            Listeners from LDS are reported too. In a mesh, a Service has no waypoint, is \
+            headless, has only TCP or TLS ports, or another Service selects its pods. Or a \
+            gateway's route sends a covered path to a protected backend without the filter, \
+            because the route is not a target of the filter's policy, has its own policy, or is on \
+            another gateway.",
         remedy: "Add the filter to the listener or to the gateway's route, or narrow its matches. \
             For a rewrite, add a rule for the path that the client sends. In a mesh, label the \
             Service or its namespace with `istio.io/use-waypoint`, give the Service a cluster IP, \
@@ -95,9 +95,7 @@ codes! {
     }
     ChangedFingerprint = "changed-fingerprint" {
         meaning: "With `--against` or `protect`: a rule's `fingerprint` has changed, or the order \
-            of its `headers` has. The fingerprint is the hash by which the filter recognizes the \
-            same request, so retries of earlier requests get 422. If the cause is that the \
-            listener now modifies requests differently, the finding is a warning.",
+            of its `headers` has. Retries of earlier requests then get 422.",
         remedy: "[Keep the old settings in \
             `fingerprint.previous`](operate/upgrade.md#change-the-fingerprint) until the records \
             that were created with them have expired.",
@@ -110,10 +108,8 @@ codes! {
     ChangedKey = "changed-key" {
         meaning: "With `--against` or `protect`: the filter looks for the key in a different \
             place, so retries of earlier requests get 400, or run again. Either a rule's `header` \
-            has changed, or a source in `key.from` was changed or removed. If the old or the new \
-            list has an `all`, `ce-id` or `x-amz-sns-message-id`, any difference between the lists \
-            is reported. You also get this finding if the listener gives the key's header a \
-            different value.",
+            has changed, or a source in `key.from` was changed or removed. You also get this \
+            finding if the listener gives the key's header a different value.",
         remedy: "List both the old and the new source in `key.from`, and remove the old source \
             when its last records have expired. That doesn't work with `all`, `ce-id` or \
             `x-amz-sns-message-id`, or if a request has different keys in the two sources. In \
@@ -166,19 +162,17 @@ codes! {
             if covered requests move to a route that switches the filter off or chooses another \
             rule. It also happens if the listener changes a header, host or port that decides the \
             rule. You also get this finding if a detached route now runs inline, where Envoy \
-            cancels a request whose client gives up. Finally, you get it if \
-            `envoy-snippet` without `--into` would replace a bootstrap file.",
+            cancels a request whose client gives up. The same holds if `envoy-snippet` without \
+            `--into` would replace a bootstrap file.",
         remedy: "Give the new rule the [same \
             settings](operate/upgrade.md#change-the-configuration) as the old rule. If a route now \
-            runs inline, `protect` and `envoy-snippet --into` print a warning that says why. \
-            Follow the advice of that warning.",
+            runs inline, `protect` and `envoy-snippet --into` print a warning that says why.",
     }
     ChangedScope = "changed-scope" {
-        meaning: "With `--against` or `protect`: requests get a different scope, which is what \
-            identifies their caller. The filter then doesn't find their records, so retries of \
-            earlier requests run again. This happens if you change `scope` or the order of its \
-            parts, or if the listener gives one part a different value, such as another claim of \
-            the token.",
+        meaning: "With `--against` or `protect`: requests get a different scope. The filter then \
+            doesn't find their records, so retries of earlier requests run again. This happens if \
+            you change `scope` or the order of its parts, or if the listener gives one part a \
+            different value, such as another claim of the token.",
         remedy: "Keep the parts in their old order, which has no other effect. Use a different \
             scope on new paths or hosts only, or take [planned \
             downtime](operate/upgrade.md#planned-downtime).",
@@ -194,8 +188,8 @@ codes! {
             safe, so in that case pass `--allow changed-store`.",
     }
     ClusterHeader = "cluster-header" {
-        meaning: "A route or a mirror takes its cluster from a header, so a client can name one of the filter's \
-            own. It is an error if that leads to Redis.",
+        meaning: "A route or a mirror takes its cluster from a header, so a client can name one of \
+            the filter's own.",
         remedy: "Name the cluster in the route, or keep clients from sending the header, as with \
             `internal_only_headers`.",
     }
@@ -266,8 +260,7 @@ codes! {
     ExecuteContext = "execute-context" {
         meaning: "A setting that affects a detached request [works \
             differently](reference/execution.md#what-keeps-its-meaning) in the execution listener, \
-            so the request could run as another caller or reach another host. It is a warning if \
-            `validate` can't tell how the setting works there.",
+            so the request could run as another caller or reach another host.",
         remedy: "Generate the file with `idempotency protect` or `envoy-snippet --into`, which lets such a route run inline. Or let \
             a filter in front put the value into a header, as `claim_to_headers` of `jwt_authn` and `header_mutation` do. \
             Or make the rule inline.",
@@ -278,9 +271,8 @@ codes! {
         remedy: "Put it in front of the idempotency filter, or into the execution listener too.",
     }
     ExecuteHttp2 = "execute-http2" {
-        meaning: "Detached requests share connections to the execution listener, as in files that an old \
-            version has generated. Over HTTP/2, one malformed request or response can then fail the running requests of all \
-            other callers.",
+        meaning: "Detached requests share connections to the execution listener. Over HTTP/2, one \
+            malformed request or response can then fail the running requests of all other callers.",
         remedy: "Generate the listener and its cluster again, or take both from `envoy/detached.yaml`. The \
             cluster needs HTTP/1.1 with `max_requests_per_connection: 1`.",
     }
@@ -300,13 +292,13 @@ codes! {
     }
     ExecuteRetries = "execute-retries" {
         meaning: "The cluster of the execution listener retries requests, which runs them again.",
-        remedy: "Remove its `retry_policy`. Retries belong in the routes of the execution listener.",
+        remedy: "Remove its `retry_policy`.",
     }
     ExecuteRoutes = "execute-routes" {
-        meaning: "For detached requests, the execution listener has other routes than a listener with the \
-            filter, so they can reach what that listener denies. Time limits and retries may differ. It is a \
-            warning if the files don't have both tables, or if an edit of a generated file has left a route's ID \
-            or a copied setting behind.",
+        meaning: "For detached requests, the execution listener has other routes than a listener \
+            with the filter, so they can reach what that listener denies. Time limits and retries \
+            may differ. An edit of a generated file can also leave a route's ID or a copied \
+            setting behind.",
         remedy: "Generate the file again with `idempotency protect` or `envoy-snippet --into`, or use one table for both, by a YAML \
             alias or by RDS. A listener with other routes needs an \
             execution listener of its own.",
@@ -327,20 +319,19 @@ codes! {
             Envoy Gateway `failOpen: false`.",
     }
     FailurePolicy = "failure-policy" {
-        meaning: "A crashed VM is not replaced. An `EnvoyExtensionPolicy` with a reader gets this finding only \
-            beside an `EnvoyPatchPolicy`, since nothing else can set it.",
+        meaning: "A crashed VM is not replaced. For an `EnvoyExtensionPolicy` with a reader, only \
+            an `EnvoyPatchPolicy` can change that.",
         remedy: "Set `failure_policy`, or Istio's `failStrategy`, to `FAIL_RELOAD`.",
     }
     FilterDisabled = "filter-disabled" {
-        meaning: "Envoy's `disabled` switches the filter off, and no route enables it. All requests run \
-            unprotected. It is a warning if the files don't show the routes.",
+        meaning: "Envoy's `disabled` switches the filter off, and no route enables it. All \
+            requests run unprotected.",
         remedy: "Remove `disabled`, or enable the filter in the `typed_per_filter_config` of the covered routes.",
     }
     FilterOrder = "filter-order" {
         meaning: "The idempotency filter is in the wrong place in the chain. It is behind the \
             router or a rate limit, or in front of authentication, authorization, the compressor \
-            or CORS. For Envoy Gateway, `filterOrder` is compared with the `SecurityPolicy` \
-            resources.",
+            or CORS.",
         remedy: "Put the filter behind authentication, authorization, the compressor and CORS. Put \
             it in front of the router, and in front of a rate limit that protects your service. \
             With `protect` or `--into`, [move a rate limit](reference/envoy.md#limit-new-keys) as \
@@ -348,15 +339,14 @@ codes! {
             allow the finding.",
     }
     GrpcHttp2 = "grpc-http2" {
-        meaning: "The cluster of the service or of the execution listener speaks HTTP/1.1 to covered gRPC \
-            calls. It is a warning if the route doesn't ask for gRPC.",
+        meaning: "The cluster of the service or of the execution listener speaks HTTP/1.1 to \
+            covered gRPC calls.",
         remedy: "Set `explicit_http_config: { http2_protocol_options: {} }` in that cluster.",
     }
     GrpcLua = "grpc-lua" {
-        meaning: "The Wasm module has a rule with `grpc: protect`, and its [Lua filter](guides/grpc.md) is missing, \
-            in front, disabled for a route, or skipped by a matcher. That is an error for a detached \
-            rule, and a warning for an inline one or if the files can't show it. Another filter between \
-            the two in a chain is an error for both, because replays are tested only \
+        meaning: "The Wasm module has a rule with `grpc: protect`, and its [Lua \
+            filter](guides/grpc.md) is missing, in front, disabled for a route, or skipped by a \
+            matcher. No other filter may be between the two, because replays are tested only \
             without one. A listener that takes only gRPC-Web needs none.",
         remedy: "Put the Lua filter of `envoy/grpc.yaml` right behind the filter, for all covered calls.",
     }
@@ -395,8 +385,7 @@ codes! {
             know whether the request ran. By default, the retry then gets 424.",
         remedy: "Add the lines that the finding shows, with a time that is shorter than your \
             service's own idle timeout. Use exactly those lines, because they keep the cluster's \
-            protocol. If you added new `HttpProtocolOptions` to a cluster with the deprecated \
-            `http2_protocol_options`, the new options would override the deprecated ones.",
+            protocol.",
     }
     InternalListener = "internal-listener" {
         meaning: "The bootstrap extension for internal listeners is missing.",
@@ -421,8 +410,7 @@ codes! {
             side effects, allow the finding.",
     }
     ModulePath = "module-path" {
-        meaning: "A note: the module is not at its path on this machine. It is an error with \
-            `--require-module`.",
+        meaning: "A note: the module is not at its path on this machine.",
         remedy: "If Envoy runs on this machine, correct the path, or put the module there.",
     }
     Namespace = "namespace" {
@@ -438,11 +426,9 @@ codes! {
         remedy: "Put [`set_filter_state`](reference/native.md) between `jwt_authn` and this filter.",
     }
     NoFilter = "no-filter" {
-        meaning: "The files have no idempotency filter, or only a body reader. It is a warning if \
-            they have a filter that doesn't apply to this file, unless the file is a bootstrap \
-            that you name.",
-        remedy: "Give a file of routes together with the file that loads the filter. A filter is found by its \
-            configuration (`store` and `rules`), or by `idempotency` in its name, `root_id` or module.",
+        meaning: "The files have no idempotency filter, or only a body reader. Or they have a \
+            filter that doesn't apply to this file.",
+        remedy: "Give a file of routes together with the file that loads the filter.",
     }
     NoTarget = "no-target" {
         meaning: "A selector or a target matches nothing, although the files have other resources \
@@ -487,8 +473,7 @@ codes! {
     PathNormalization = "path-normalization" {
         meaning: "A rule matches a path, but `normalize_path`, `merge_slashes` or \
             `path_with_escaped_slashes_action` is not set. A client can then write the same path \
-            in several spellings. The finding appears only if another spelling may reach another \
-            route or rule. The rule covers all spellings, so the finding is usually only a \
+            in several spellings. The rule covers all spellings, so the finding is usually only a \
             note. It is a warning if `/static/../payments` may be treated differently than \
             `/payments`. That is the case if its route has other settings or is not in the files, \
             if a `jwt_authn` or `rbac` filter in front decides by the path, or if a scope or a key \
@@ -512,8 +497,8 @@ codes! {
         remedy: "Put that filter in front of the reader.",
     }
     ReaderMissing = "reader-missing" {
-        meaning: "A filter with `body_from: reader` needs a body and has no [body reader](reference/execution.md#the-body-reader). It \
-            is a warning if the reader may be in another file.",
+        meaning: "A filter with `body_from: reader` needs a body and has no [body \
+            reader](reference/execution.md#the-body-reader).",
         remedy: "Load the module once more right in front of the filter, with the configuration `{\"role\": \
             \"body_reader\"}`.",
     }
@@ -523,8 +508,8 @@ codes! {
             `/config_dump` of a running Envoy.",
     }
     ReaderSelection = "reader-selection" {
-        meaning: "The body reader misses workloads, listeners or routes of the filter. A matcher that is too \
-            complex to check is a warning.",
+        meaning: "The body reader misses workloads, listeners or routes of the filter. Or its \
+            matcher is too complex to check.",
         remedy: "Let the reader select the same workloads and routes as the filter. Give it the filter's \
             matcher, or none.",
     }
@@ -534,9 +519,7 @@ codes! {
     }
     RecordFormat = "record-format" {
         meaning: "A rule stores responses above 1 MiB in the record format `hash`. With such \
-            records, one caller's retries can keep Redis so busy that other callers get 503. With \
-            a store service, this finding is only a note, because the store service might not use \
-            Redis.",
+            records, one caller's retries can keep Redis so busy that other callers get 503.",
         remedy: "[Set `store.redis.format: compact`](operate/upgrade.md#change-the-record-format), or lower \
             `max_response_body_bytes`.",
     }
@@ -596,8 +579,7 @@ codes! {
         meaning: "A route retries HTTP/2 streams that the service has refused, but [the retry \
             guard](reference/execution.md#the-retry-guard) can't tell a refused stream from a \
             request that ran. The guard therefore stops the router's retry, and the key is \
-            blocked. If the route also retries on `5xx`, `gateway-error` or `reset`, this finding \
-            is only a note.",
+            blocked.",
         remedy: "Remove `5xx`, `gateway-error` and `reset` from `retry_on`, and give the route the \
             metadata `filter_metadata: { idempotency_retry_guard: { only_safe_resets: true } }`.",
     }
@@ -607,10 +589,10 @@ codes! {
     }
     RequestChanged = "request-changed" {
         stops_set_up: true,
-        meaning: "Something in front of the filter [changes what a rule reads](reference/limits.md#a-changed-request): \
-            the method, the host, the path, the key or a part of the fingerprint. Code or a server \
-            that the files don't show is reported too. If a retry could run again, `init` and \
-            `protect` stop until you accept the finding.",
+        meaning: "Something in front of the filter [changes what a rule \
+            reads](reference/limits.md#a-changed-request): the method, the host, the path, the key \
+            or a part of the fingerprint. Code or a server that the files don't show is reported \
+            too.",
         remedy: "Let the rules match the request as it reaches the filter, and test them with `idempotency verify`. \
             Then allow the finding.",
     }
@@ -624,10 +606,10 @@ codes! {
             a cluster, a `VirtualService`, an `HTTPRoute` or a `BackendTrafficPolicy`. They \
             include retries after a gRPC status such as `unavailable`, and retries that a route \
             requests with a header such as `x-envoy-retry-on`. Retries are not reported if [the \
-            retry guard](reference/execution.md#the-retry-guard), an upstream filter, or the filter's \
-            limit of [one attempt](reference/execution.md#one-attempt) stops them. In a mesh, these \
-            count only if the files include the chart, with `detached` or with its own module. A \
-            per-try timeout is always reported, and so is an `EnvoyFilter` that gives the service's sidecar unsafe retries.",
+            retry guard](reference/execution.md#the-retry-guard), an upstream filter, or the \
+            filter's limit of [one attempt](reference/execution.md#one-attempt) stops them. In a \
+            mesh, give `validate` the rendered chart too, so that it knows about those. A \
+            per-try timeout is always reported.",
         remedy: "Let `idempotency protect` or `envoy-snippet --into` add the retry guard. \
             Alternatively, change the routes that your rules cover. Let them retry only on \
             `connect-failure`, `refused-stream` and `reset-before-request`, and remove \
@@ -714,9 +696,8 @@ codes! {
             With `run`, you get it if `run` listens on a public address without a `trusted_proxy`. \
             The header is harmless if the scope also includes `authorization`, or the claim `sub` \
             of a single issuer. The check assumes that an authorization server always sends the \
-            headers that it is allowed to send. `validate` doesn't check the resources of a mesh or a \
-            `/config_dump`. Unless the listener is on loopback, `init`, `protect` and a first install \
-            of the chart stop until you accept the finding.",
+            headers that it is allowed to send. `validate` doesn't check the resources of a mesh \
+            or a `/config_dump`.",
         remedy: "List the header in `internal_only_headers` and let your authentication set it, or \
             use [a token's claim](guides/payments.md#tell-callers-apart) as the scope. \
             `internal_only_headers` doesn't apply to requests from the addresses in \
@@ -741,8 +722,8 @@ codes! {
     StoreEviction = "store-eviction" {
         stops_set_up: true,
         meaning: "Redis evicts keys when its memory is full, or doesn't say whether it does. The \
-            retry of a request whose record was evicted runs again. `validate` doesn't ask the \
-            store, so only the commands that connect to it report this finding.",
+            retry of a request whose record was evicted runs again. Only the commands that connect \
+            to the store report this.",
         remedy: "Set `maxmemory-policy noeviction`, on a Redis that holds nothing else. If your \
             provider hides `INFO`, check the policy in its console, and then allow the finding.",
     }
@@ -753,8 +734,8 @@ codes! {
     StorePersistence = "store-persistence" {
         stops_set_up: true,
         meaning: "Redis keeps no append-only file. A crash loses the records since its last \
-            snapshot, and retries of those requests run again. `validate` doesn't ask the store, \
-            so only the commands that connect to it report this finding.",
+            snapshot, and retries of those requests run again. Only the commands that connect to \
+            the store report this.",
         remedy: "Run `CONFIG SET appendonly yes` and `CONFIG SET appendfsync always`, and then add \
             both settings to Redis's file. If you only edit the file and restart Redis, it starts \
             empty. Allow the finding if your provider persists each write in another way.",
@@ -763,8 +744,8 @@ codes! {
         stops_set_up: true,
         meaning: "Redis has a replica for which nobody is known to wait, or PostgreSQL has only \
             asynchronous standbys. After a failover, the latest records may be missing, and \
-            retries of those requests run again. `validate` doesn't ask the store, so only the \
-            commands that connect to it report this finding.",
+            retries of those requests run again. Only the commands that connect to the store \
+            report this.",
         remedy: "For PostgreSQL, [set `synchronous_standby_names`](deploy/sql.md#standbys). For \
             Redis, [let the store service wait](reference/redis.md#replicas) with `--min-replicas`, \
             and then allow the finding. You can also allow it if you never promote the replica.",
