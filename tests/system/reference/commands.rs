@@ -10,14 +10,30 @@ use crate::page::{self, code_list, item, nested_item, paragraph, words};
 /// How far `--help` indents the description of a flag.
 const INDENT: &str = "          ";
 
-/// The flags or arguments under one title of `--help`.
-struct Group {
-    title: String,
+/// The titles of `--help` under which the store's flags stand.
+const STORE_TITLES: [&str; 2] = ["Records", "Redis"];
+
+/// The subcommands whose examples show the form of a value. Only `--help` has those of the others.
+const WITH_EXAMPLES: [&str; 3] = ["verify", "resolve", "settle"];
+
+/// The subcommands that have a page of their own, which replaces all but the beginning of their
+/// description.
+const PAGES: [(&str, &str); 2] = [
+    ("protect", "docs/reference/run.md"),
+    ("run", "docs/reference/run.md"),
+];
+
+struct Subcommand<'a> {
+    name: &'a str,
+    help: String,
+    /// Without the global flags.
     flags: Vec<Flag>,
 }
 
 #[derive(PartialEq)]
 struct Flag {
+    /// The title of `--help` under which it stands.
+    title: String,
     /// Such as `-H, --header <NAME: VALUE>`.
     usage: String,
     /// Its lines, without `INDENT`.
@@ -30,40 +46,31 @@ fn the_page_is_current() {
     output(&["man", manuals.path().to_str().unwrap()]);
     let help = output(&["--help"]);
     // The flags of the command itself apply to all subcommands, and are listed only once.
-    let global: Vec<Flag> = groups(&help)
+    let global = flags(&help);
+
+    let subcommands: Vec<Subcommand<'_>> = listed_subcommands(&help)
         .into_iter()
-        .flat_map(|group| group.flags)
+        .map(|name| {
+            let help = output(&[name, "--help"]);
+            let mut flags = flags(&help);
+            flags.retain(|flag| !global.iter().any(|other| other.is_like(flag)));
+            Subcommand { name, help, flags }
+        })
         .collect();
+    let links: Vec<String> = subcommands.iter().map(|each| link(each.name)).collect();
+    let store = store_flags(&subcommands);
 
-    // Each subcommand gets a line of the index, and a section. `shown` has the groups of flags so
-    // far.
-    let (mut index, mut sections, mut shown) = (String::new(), String::new(), Vec::new());
-    for name in listed_subcommands(&help) {
-        let help = output(&[name, "--help"]);
-        let (about, rest) = help.split_once("\n\nUsage: ").unwrap();
-        let about: Vec<String> = about.split("\n\n").map(sentence).collect();
-        index += &item(&format!("[`{name}`](#{name}): {}", about[0]));
-
-        sections += &format!("## {name}\n\n");
-        sections.extend(about.iter().map(|text| paragraph(text)));
-        // The usage is the first paragraph after the description.
-        sections += &format!("```text\n{}\n```\n\n", rest.split("\n\n").next().unwrap());
-
-        for mut group in groups(&help) {
-            group.flags.retain(|flag| !global.contains(flag));
-            if !group.flags.is_empty() {
-                sections += &group.markdown(&shown);
-                shown.push((name, group));
-            }
-        }
-
-        sections += &examples(&epilogue(
-            &manuals.path().join(format!("idempotency-{name}.1")),
-        ));
+    let mut sections = String::new();
+    for (index, subcommand) in subcommands.iter().enumerate() {
+        let manual = format!("idempotency-{}.1", subcommand.name);
+        sections += &subcommand.description();
+        sections += &subcommand.options(&subcommands[..index], &store);
+        sections += &subcommand.closing(&epilogue(&manuals.path().join(manual)));
     }
 
     let entries = [
-        ("index", index),
+        ("index", paragraph(&format!("{}.", links.join(", ")))),
+        ("store", store_options(&store)),
         ("global", global.iter().map(Flag::markdown).collect()),
         (
             "exit-codes",
@@ -89,51 +96,214 @@ fn output(arguments: &[&str]) -> String {
 
 /// Parses the flags of a help text. A title isn't indented, a flag a little, and its description by
 /// [`INDENT`].
-fn groups(help: &str) -> Vec<Group> {
+fn flags(help: &str) -> Vec<Flag> {
     let lines = help
         .lines()
         .skip_while(|line| !["Arguments:", "Options:"].contains(line));
-    let mut groups: Vec<Group> = Vec::new();
+    let (mut flags, mut title) = (Vec::<Flag>::new(), "");
     for line in
         lines.take_while(|line| !line.starts_with("Example") && !line.starts_with("Exit code"))
     {
         if let Some(text) = line.strip_prefix(INDENT) {
-            groups.last_mut().unwrap().flags.last_mut().unwrap().help += &format!("{text}\n");
+            flags.last_mut().unwrap().help += &format!("{text}\n");
         } else if line.starts_with(' ') {
-            groups.last_mut().unwrap().flags.push(Flag {
+            flags.push(Flag {
+                title: title.to_owned(),
                 usage: line.trim().to_owned(),
                 help: String::new(),
             });
         } else if !line.is_empty() {
-            let title = line
+            title = line
                 .strip_suffix(':')
                 .unwrap_or_else(|| panic!("expected a title: {line}"));
-            groups.push(Group {
-                title: title.to_owned(),
-                flags: Vec::new(),
-            });
         }
     }
-    groups
+    flags
 }
 
-impl Group {
-    /// Links to an earlier subcommand, if that has all of these flags.
-    fn markdown(&self, shown: &[(&str, Self)]) -> String {
-        let title = markdown(&self.title);
-        let earlier = shown
-            .iter()
-            .find(|(_, other)| self.flags.iter().all(|flag| other.flags.contains(flag)));
-        if let Some((name, _)) = earlier {
-            let flags = code_list(self.flags.iter().map(Flag::name));
-            return paragraph(&format!(
-                "**{title}:** {flags}, as for [`{name}`](#{name})."
-            ));
+/// A flag of the store, as one subcommand describes it.
+type StoreFlag<'a> = (&'a str, &'a Flag);
+
+/// The flags under [`STORE_TITLES`] that several subcommands take.
+fn store_flags<'a>(subcommands: &'a [Subcommand<'a>]) -> Vec<StoreFlag<'a>> {
+    let all: Vec<StoreFlag<'_>> = subcommands
+        .iter()
+        .flat_map(|each| each.flags.iter().map(|flag| (each.name, flag)))
+        .filter(|(_, flag)| STORE_TITLES.contains(&flag.title.as_str()))
+        .collect();
+    let takers = |flag: &Flag| {
+        all.iter()
+            .filter(|(_, other)| other.usage == flag.usage)
+            .count()
+    };
+    all.iter()
+        .copied()
+        .filter(|(_, flag)| takers(flag) > 1)
+        .collect()
+}
+
+/// Lists each flag of the store once. What holds for only some subcommands goes below the flag.
+fn store_options(store: &[StoreFlag<'_>]) -> String {
+    let everyone = distinct(store.iter().map(|(name, _)| *name));
+    let mut usages = distinct(store.iter().map(|(_, flag)| (&flag.title, &flag.usage)));
+    usages.sort_by_key(|(title, _)| *title);
+
+    let mut text = paragraph(&format!(
+        "These subcommands take them: {}.",
+        code_list(&everyone)
+    ));
+    for (_, usage) in usages {
+        // Each sentence about this flag, with the subcommand that says it.
+        let mut said = Vec::new();
+        for (name, flag) in store.iter().filter(|(_, flag)| flag.usage == *usage) {
+            let (about, values) = flag.description();
+            assert_eq!(
+                values, "",
+                "{usage}: the store's list has no place for values"
+            );
+            let sentences = about.split_inclusive(". ");
+            said.extend(sentences.map(|sentence| (sentence.trim().to_owned(), *name)));
         }
-        format!(
-            "**{title}**\n\n{}\n",
-            self.flags.iter().map(Flag::markdown).collect::<String>()
-        )
+        let sayers = |sentence: &str| -> Vec<&str> {
+            said.iter()
+                .filter(|(other, _)| other == sentence)
+                .map(|(_, name)| *name)
+                .collect()
+        };
+        let sentences = distinct(said.iter().map(|(sentence, _)| sentence.as_str()));
+        let said_by = |names: &[&str]| {
+            let theirs = sentences
+                .iter()
+                .copied()
+                .filter(|sentence| sayers(sentence) == names);
+            theirs.collect::<Vec<_>>().join(" ")
+        };
+
+        let takers = distinct(said.iter().map(|(_, name)| *name));
+        let only = if takers == everyone {
+            String::new()
+        } else {
+            format!(" (in {})", some_of(&takers, &everyone))
+        };
+        text += &item(&format!("`{usage}`{only}: {}", said_by(&takers)));
+        let mut some = distinct(sentences.iter().map(|sentence| sayers(sentence)));
+        some.sort_by_key(|names| said_by(names).starts_with("Environment variable"));
+        for names in some {
+            if names != takers {
+                text += &nested_item(&format!(
+                    "In {}: {}",
+                    some_of(&names, &everyone),
+                    said_by(&names)
+                ));
+            }
+        }
+    }
+    text
+}
+
+/// Names these subcommands, or the others if they are fewer.
+fn some_of(names: &[&str], everyone: &[&str]) -> String {
+    if 2 * names.len() <= everyone.len() {
+        return code_list(names);
+    }
+    let others = everyone.iter().filter(|name| !names.contains(name));
+    format!("all but {}", code_list(others))
+}
+
+/// The items in their order, without repetitions.
+fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut found = Vec::new();
+    for item in items {
+        if !found.contains(&item) {
+            found.push(item);
+        }
+    }
+    found
+}
+
+fn link(subcommand: &str) -> String {
+    format!("[`{subcommand}`](#{subcommand})")
+}
+
+impl Subcommand<'_> {
+    /// Its heading, what it does, and its usage.
+    fn description(&self) -> String {
+        let (about, rest) = self.help.split_once("\n\nUsage: ").unwrap();
+        let mut about: Vec<String> = about.split("\n\n").map(sentence).collect();
+        if let Some((_, page)) = PAGES.iter().find(|(name, _)| *name == self.name) {
+            about.truncate(2);
+            about[1] = format!("{} See {}.", about[1], markdown(page));
+        }
+        let about: String = about.iter().map(|text| paragraph(text)).collect();
+        // The usage is the first paragraph after the description.
+        let usage = rest.split("\n\n").next().unwrap();
+        format!("## {}\n\n{about}```text\n{usage}\n```\n\n", self.name)
+    }
+
+    /// Describes its own flags, and links to those of the store and of earlier subcommands.
+    fn options(&self, earlier: &[Self], store: &[StoreFlag<'_>]) -> String {
+        let (of_store, flags): (Vec<&Flag>, Vec<&Flag>) = self
+            .flags
+            .iter()
+            .partition(|flag| store.contains(&(self.name, *flag)));
+        let first_with = |flag: &Flag| {
+            let has_it = |other: &&Self| other.flags.iter().any(|known| known.is_like(flag));
+            earlier.iter().find(has_it).map(|other| other.name)
+        };
+        let first_in = |name| {
+            flags
+                .iter()
+                .copied()
+                .filter(move |flag| first_with(flag) == name)
+        };
+
+        let mut text = String::new();
+        for title in distinct(first_in(None).map(|flag| flag.title.as_str())) {
+            if !["Arguments", "Options"].contains(&title) {
+                text += &format!("\n**{}**\n\n", markdown(title));
+            }
+            text.extend(
+                first_in(None)
+                    .filter(|flag| flag.title == title)
+                    .map(Flag::markdown),
+            );
+        }
+
+        let mut shared = Vec::new();
+        if !of_store.is_empty() {
+            shared.push("It takes [the store's options](#the-stores-options).".to_owned());
+        }
+        for name in distinct(flags.iter().copied().filter_map(first_with)) {
+            let names = code_list(first_in(Some(name)).map(Flag::name));
+            shared.push(format!("As for {}: {names}.", link(name)));
+        }
+
+        if !text.is_empty() {
+            text += "\n";
+        }
+        if !shared.is_empty() {
+            text += &paragraph(&shared.join(" "));
+        }
+        text
+    }
+
+    /// The epilogue as Markdown: examples as code, and the rest as paragraphs.
+    fn closing(&self, epilogue: &str) -> String {
+        let render = |part: &str| match part
+            .strip_prefix("Examples:\n")
+            .or(part.strip_prefix("Example: "))
+        {
+            Some(code) if WITH_EXAMPLES.contains(&self.name) => {
+                let lines: Vec<_> = code
+                    .lines()
+                    .map(|line| line.strip_prefix("  ").unwrap_or(line))
+                    .collect();
+                format!("```text\n{}\n```\n\n", lines.join("\n"))
+            }
+            Some(_) => String::new(),
+            None => paragraph(&sentence(part)),
+        };
+        epilogue.split_terminator("\n\n").map(render).collect()
     }
 }
 
@@ -146,7 +316,18 @@ impl Flag {
             .unwrap_or(&self.usage)
     }
 
+    /// Whether both are the same flag, under whichever title.
+    fn is_like(&self, other: &Self) -> bool {
+        self.usage == other.usage && self.help == other.help
+    }
+
     fn markdown(&self) -> String {
+        let (about, values) = self.description();
+        item(&format!("`{}`: {about}", self.usage)) + &values
+    }
+
+    /// Its sentences, and the nested list of its possible values.
+    fn description(&self) -> (String, String) {
         // Leaves one line for the description, and one for each possible value.
         let lines: Vec<String> = match self.help.split_once("Possible values:") {
             Some((about, values)) => [about]
@@ -176,12 +357,11 @@ impl Flag {
 
         let mut lines = help.lines();
         let about = lines.next().map(sentence).unwrap_or_default();
-        let mut text = item(&format!("`{}`: {about}{notes}", self.usage));
-        text.extend(lines.map(|value| match value.split_once(": ") {
+        let values = lines.map(|value| match value.split_once(": ") {
             Some((value, meaning)) => nested_item(&format!("`{value}`: {}", sentence(meaning))),
             None => nested_item(&format!("`{}`", value.trim())),
-        }));
-        text
+        });
+        (about + &notes, values.collect())
     }
 }
 
@@ -207,24 +387,6 @@ fn epilogue(manual: &Path) -> String {
         .replace(r"\-", "-")
         .replace(r"\*(Aq", "'")
         .replace(r"\\", r"\")
-}
-
-/// The epilogue as Markdown: examples as code, and the rest as paragraphs.
-fn examples(epilogue: &str) -> String {
-    let render = |part: &str| match part
-        .strip_prefix("Examples:\n")
-        .or(part.strip_prefix("Example: "))
-    {
-        Some(code) => {
-            let lines: Vec<_> = code
-                .lines()
-                .map(|line| line.strip_prefix("  ").unwrap_or(line))
-                .collect();
-            format!("**Examples**\n\n```text\n{}\n```\n\n", lines.join("\n"))
-        }
-        None => paragraph(&sentence(part)),
-    };
-    epilogue.split_terminator("\n\n").map(render).collect()
 }
 
 /// The table of exit codes. In the epilogue, two spaces separate a code from its meaning.

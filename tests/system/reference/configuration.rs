@@ -1,15 +1,14 @@
 //! Generates docs/reference/settings.md from the loader's table of settings and from
 //! `examples.txt`.
 //!
-//! In `examples.txt`, a line `== PATH PATH …` begins the YAML that is the example of those
-//! settings.
+//! In `examples.txt`, a line `== PATH` begins the YAML that is the example of that setting.
 
 use idempotency::config::{Kind, Members, Setting, settings};
 use idempotency::http::header_names::{TABLE, Trait};
 use idempotency_manifest::{File, Loaded, plain_json};
 use serde_json::Value;
 
-use crate::page::{self, ReferenceEntry, code_list, item, nested_item, paragraph};
+use crate::page::{self, ReferenceEntry, code_list, item, paragraph};
 
 /// Settings whose fields are those of another one, which has their headings.
 const REPEATS: [(&str, &str); 4] = [
@@ -18,6 +17,9 @@ const REPEATS: [(&str, &str); 4] = [
     ("labels.from", "key.from"),
     ("fingerprint.previous", "fingerprint"),
 ];
+
+/// The range of most durations, which the page's introduction gives.
+const USUAL_DURATIONS: (&str, &str) = ("1ms", "8760h");
 
 /// A setting that has a heading.
 struct Documented<'a> {
@@ -29,37 +31,23 @@ struct Documented<'a> {
 
 #[test]
 fn the_page_is_current() {
-    let mut entries: Vec<ReferenceEntry> = documented(&settings()).iter().map(section).collect();
+    let top = settings();
+    let all = documented(&top);
+    let mut entries: Vec<ReferenceEntry> = all.iter().map(|each| section(each, &all)).collect();
     entries.push(("headers".to_owned(), headers()));
     page::check("docs/reference/settings.md", entries);
 }
 
 #[test]
-fn each_setting_has_an_example_that_loads_and_sets_it() {
+fn each_example_loads_and_sets_its_setting() {
     let top = settings();
     let documented = documented(&top);
-    let wrong: Vec<String> = documented
-        .iter()
-        .filter_map(|each| {
-            load_example(each)
-                .err()
-                .map(|error| format!("{}: {error}", each.path))
-        })
-        .collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-#[test]
-fn each_setting_is_named_once_among_the_examples() {
-    let top = settings();
-    let documented = documented(&top);
-
-    let named = examples().flat_map(|(paths, _)| paths).count();
-    assert_eq!(
-        named,
-        documented.len(),
-        "examples.txt names an unknown setting, or one twice"
-    );
+    for (path, yaml) in examples() {
+        let setting = documented.iter().find(|each| each.path == path);
+        let setting = setting.unwrap_or_else(|| panic!("{path} is no setting"));
+        assert_eq!(example(path), Some(yaml), "{path} has two examples");
+        assert_eq!(load_example(setting, yaml), Ok(()), "{path}");
+    }
 }
 
 /// All settings that get a heading: those of the top level, and then those of a rule.
@@ -112,23 +100,16 @@ fn collect<'a>(
     }
 }
 
-/// Each example's settings, and its YAML.
-fn examples() -> impl Iterator<Item = (Vec<&'static str>, &'static str)> {
+/// Each example's setting, and its YAML.
+fn examples() -> impl Iterator<Item = (&'static str, &'static str)> {
     include_str!("examples.txt")
         .split("\n== ")
         .skip(1)
-        .map(|part| {
-            let (paths, yaml) = part.split_once('\n').unwrap();
-            (paths.split(' ').collect(), yaml.trim_end())
-        })
+        .map(|part| part.trim_end().split_once('\n').unwrap())
 }
 
-/// The example of this setting: the path of the first setting that shares it, and its YAML.
-fn example(path: &str) -> (&'static str, &'static str) {
-    let found = examples().find(|(paths, _)| paths.contains(&path));
-    let (paths, yaml) =
-        found.unwrap_or_else(|| panic!("add {path} to tests/system/reference/examples.txt"));
-    (paths[0], yaml)
+fn example(path: &str) -> Option<&'static str> {
+    examples().find_map(|(other, yaml)| (other == path).then_some(yaml))
 }
 
 /// Completes a setting's example to a whole configuration, which must load and have the setting.
@@ -136,8 +117,8 @@ fn load_example(
     Documented {
         path, is_of_rule, ..
     }: &Documented<'_>,
+    yaml: &str,
 ) -> Result<(), String> {
-    let (_, yaml) = example(path);
     let (top, rule) = if *is_of_rule { ("", yaml) } else { (yaml, "") };
     let rule = with_required(rule, [("name:", " a"), ("scope:", " shared")]).replace('\n', "\n  ");
     let whole = with_required(
@@ -183,7 +164,10 @@ fn sets(value: &Value, path: &str) -> bool {
 }
 
 /// A setting's heading, description, allowed values, default and example.
-fn section(Documented { path, setting, .. }: &Documented<'_>) -> ReferenceEntry {
+fn section(
+    Documented { path, setting, .. }: &Documented<'_>,
+    all: &[Documented<'_>],
+) -> ReferenceEntry {
     let level = if path.contains('.') { "####" } else { "###" };
     // The description may refer to its own section.
     let own_link = format!(
@@ -191,41 +175,123 @@ fn section(Documented { path, setting, .. }: &Documented<'_>) -> ReferenceEntry 
         path[..1].to_uppercase(),
         &path[1..]
     );
-    let mut text = format!(
-        "{level} `{path}`\n\n{}",
-        paragraph(&setting.description.replace(&own_link, ""))
-    );
+    let about = paragraph(&setting.description.replace(&own_link, ""));
 
-    let mut details = String::new();
-    text += &item(&format!(
-        "Value: {}",
-        allowed(&setting.kind, path, &mut details)
-    ));
-    text += &details;
-
-    text += &item(&match setting.default {
+    let (mut facts, mut words) = (Vec::new(), String::new());
+    facts.extend(value(path, setting, all, &mut words));
+    facts.extend(not_allowed(&setting.kind));
+    match setting.default {
+        None if setting.is_required => facts.push("Required.".to_owned()),
+        // The fields of an empty object have their own defaults.
+        None | Some("{}") => {}
         Some(default) if path.ends_with("_bytes") => {
-            format!("Default: `{}`", size(default.parse().unwrap()))
+            facts.push(format!("Default: `{}`.", size(default.parse().unwrap())));
         }
-        // `stringify!` breaks long lines.
-        Some(default) => format!("Default: `{}`", default.replace('\n', " ")),
-        None if setting.is_required => "Required".to_owned(),
-        None => "Default: not set".to_owned(),
-    });
+        Some(r#""""#) => facts.push("Default: empty.".to_owned()),
+        // YAML needs the quotes around such a text.
+        Some(default) if default.contains(':') => facts.push(format!("Default: `{default}`.")),
+        // As YAML. `stringify!` breaks long lines.
+        Some(default) => facts.push(format!(
+            "Default: `{}`.",
+            default.replace('\n', " ").replace('"', "")
+        )),
+    }
 
-    text += &match example(path) {
-        (first, yaml) if first == path => format!("\n```yaml\n{yaml}\n```\n\n"),
-        (first, _) => format!("- Example: see {}\n\n", link(first)),
-    };
+    let mut text = format!("{level} `{path}`\n\n{about}");
+    if !words.is_empty() {
+        text += &format!("{words}\n");
+    }
+    if !facts.is_empty() {
+        text += &paragraph(&facts.join(" "));
+    }
+    if let Some(yaml) = example(path) {
+        text += &format!("```yaml\n{yaml}\n```\n\n");
+    }
 
     (path.clone(), page::relinked(&text))
+}
+
+/// The sentence about the allowed values, unless the default, the list in `words` or the headings
+/// of the fields show them.
+fn value(
+    path: &str,
+    setting: &Setting,
+    all: &[Documented<'_>],
+    words: &mut String,
+) -> Option<String> {
+    let text = allowed(&setting.kind, path, words);
+    let text_of = |other: &str| {
+        let other = all.iter().find(|each| each.path == other).unwrap();
+        allowed(&other.setting.kind, &other.path, &mut String::new())
+    };
+
+    let usual_status = text_of("statuses.missing_key");
+    if path == "statuses" {
+        return Some(format!(
+            "Each is {usual_status}, unless its field says otherwise."
+        ));
+    }
+    if path == "grpc_release_statuses" && text == text_of("grpc_replay_statuses") {
+        return Some(format!(
+            "It takes the same values as {}.",
+            link("grpc_replay_statuses")
+        ));
+    }
+
+    let has_default = setting.default.is_some();
+    let is_shown = match &setting.kind {
+        Kind::Boolean => has_default,
+        Kind::Duration(least, most) => has_default && (*least, *most) == USUAL_DURATIONS,
+        Kind::Integer(_) => path.starts_with("statuses.") && text == usual_status,
+        Kind::Words(words) => words.iter().all(|(_, meaning)| !meaning.is_empty()),
+        Kind::Object(fields, Members::Any) => fields.iter().all(|field| {
+            let heading = format!("{path}.{}", field.name);
+            all.iter().any(|each| each.path == heading)
+        }),
+        Kind::True
+        | Kind::Json
+        | Kind::Size(_)
+        | Kind::Text { .. }
+        | Kind::List { .. }
+        | Kind::Object(..)
+        | Kind::Either(..) => false,
+    };
+    (!is_shown).then(|| format!("Value: {text}."))
+}
+
+/// The sentence about the names that a text, or an item of a list, must not be.
+fn not_allowed(kind: &Kind) -> Option<String> {
+    if let Kind::List { items, .. } = kind {
+        return not_allowed(items);
+    }
+    if let Kind::Either(one, other) = kind {
+        return not_allowed(one).or_else(|| not_allowed(other));
+    }
+    let Kind::Text { refused, .. } = kind else {
+        return None;
+    };
+    let mut names: Vec<String> = refused.iter().map(ToString::to_string).collect();
+
+    let rows = TABLE
+        .iter()
+        .filter(|row| row.traits.contains(&Trait::HopByHop));
+    let hop_by_hop: Vec<String> = rows
+        .flat_map(|row| row.names)
+        .map(ToString::to_string)
+        .collect();
+    let mut group = "";
+    if hop_by_hop.iter().all(|name| names.contains(name)) {
+        names.retain(|name| !hop_by_hop.contains(name));
+        group = "[hop-by-hop headers](#headers), ";
+    }
+    (!refused.is_empty()).then(|| format!("Not allowed: {group}{}.", code_list(names)))
 }
 
 fn link(path: &str) -> String {
     format!("[`{path}`](#{})", path.replace('.', ""))
 }
 
-/// Describes the allowed values, and adds what needs a line of its own to `details`.
+/// Describes the allowed values, and adds the meaning of each word to `details`.
 fn allowed(kind: &Kind, path: &str, details: &mut String) -> String {
     match kind {
         Kind::Boolean => "`true` or `false`".to_owned(),
@@ -240,25 +306,20 @@ fn allowed(kind: &Kind, path: &str, details: &mut String) -> String {
         Kind::Duration(least, most) => format!("a duration from `{least}` to `{most}`"),
         Kind::Words(words) => {
             let explained = words.iter().filter(|(_, meaning)| !meaning.is_empty());
-            details.extend(
-                explained.map(|(word, meaning)| nested_item(&format!("`{word}`: {meaning}"))),
-            );
+            details.extend(explained.map(|(word, meaning)| item(&format!("`{word}`: {meaning}"))));
             let choice = if words.len() > 1 { "one of " } else { "" };
             format!("{choice}{}", code_list(words.iter().map(|(word, _)| word)))
         }
-        Kind::Text {
-            allowed, refused, ..
-        } => {
-            if !refused.is_empty() {
-                *details += &item(&format!("Not allowed: {}", code_list(refused)));
-            }
-            allowed.replace('"', "`")
-        }
+        // The page's introduction says that no string has control characters.
+        Kind::Text { allowed, .. } => allowed
+            .replace('"', "`")
+            .replace(" without control characters", ""),
         Kind::List {
             items, least, most, ..
         } => {
             let list = match (*least, *most) {
                 (0, usize::MAX) => "a list".to_owned(),
+                (1, usize::MAX) => "a non-empty list".to_owned(),
                 (_, usize::MAX) => format!("a list of {least} or more items"),
                 _ => format!("a list of {least} to {most} items"),
             };
@@ -268,6 +329,10 @@ fn allowed(kind: &Kind, path: &str, details: &mut String) -> String {
             )
         }
         Kind::Object(..) if path == "rules" => "a rule".to_owned(),
+        Kind::Object(..) if path == "refusals" => {
+            "an object with `default`, `misconfigured` and the fields of [`statuses`](#statuses)"
+                .to_owned()
+        }
         Kind::Object(..) if path == "defaults" => {
             "an object with the settings of a rule".to_owned()
         }
@@ -332,11 +397,8 @@ fn headers() -> String {
             &traits
         };
 
-        table.extend(
-            row.names
-                .iter()
-                .map(|name| format!("| `{name}{suffix}` | {treatment} | {} |\n", row.source)),
-        );
+        let names = code_list(row.names.iter().map(|name| format!("{name}{suffix}")));
+        table += &format!("| {names} | {treatment} | {} |\n", row.source);
     }
     table
 }
