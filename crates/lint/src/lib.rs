@@ -240,6 +240,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
     let mut loaded = Vec::new();
     let mut safe_matchers = matcher::SafeMatchers::default();
     let mut checked_clusters = client_choices::CheckedClusters::default();
+    let mut known_routes = listener::KnownRoutes::new();
     for filter in &manifest.filters {
         let Some(config) = loader::load(filter, completed, &mut report) else {
             report.add_unchecked("all around a configuration with errors");
@@ -270,7 +271,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
             link::check(manifest, filter, redis, &mut report);
             service::check(manifest, filter, redis, &mut report);
         }
-        listener::check(manifest, filter, &config, &mut report);
+        listener::check(manifest, filter, &config, &mut known_routes, &mut report);
         direct::check(manifest, filter, &config, &mut report);
         grpc::check(manifest, filter, &config, &mut report);
         native::check(manifest, filter, &config, &mut report);

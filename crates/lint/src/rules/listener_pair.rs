@@ -12,7 +12,9 @@ use std::collections::HashMap;
 use envoy_config::blocks::Pinning;
 use idempotency::config::{Condition, Config};
 use idempotency_manifest::{Filter, Manifest, NodeAtPath};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, Levels, Route};
+use idempotency_model::envoy::{
+    ConnectionManager, FilterPosition, GuardNeed, HttpFilter, Levels, Route,
+};
 use idempotency_model::meaning::{Hop, Routing};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
@@ -31,9 +33,26 @@ pub struct ListenerPair<'m> {
     pub execution: ConnectionManager<'m>,
     /// What a request must meet to go to this execution listener.
     pub conditions: &'m [Condition],
-    /// The route tables that the execution listener may have.
+    pub routes: &'m ExecutionRoutes<'m>,
+}
+
+/// The routes of an execution listener. They are read once for all filters that use the listener,
+/// since it has copies of the routes of all of them.
+pub struct ExecutionRoutes<'m> {
+    /// The route tables that the listener may have.
     pub tables: Vec<NodeAtPath>,
+    pub guard_need: Option<GuardNeed>,
     copies_by_id: HashMap<&'m str, Vec<RouteCopy<'m>>>,
+}
+
+impl<'m> ExecutionRoutes<'m> {
+    pub fn new(manifest: &Manifest, execution: ConnectionManager<'m>) -> Self {
+        Self {
+            tables: execution.possible_tables(manifest),
+            guard_need: GuardNeed::for_routes(execution),
+            copies_by_id: copies_by_id(execution),
+        }
+    }
 }
 
 /// A route of a pinned execution listener.
@@ -49,6 +68,7 @@ impl<'m> ListenerPair<'m> {
         filter: &Filter,
         config: &'m Config,
         execution: ConnectionManager<'m>,
+        routes: &'m ExecutionRoutes<'m>,
         conditions: &'m [Condition],
     ) -> Self {
         Self {
@@ -60,8 +80,7 @@ impl<'m> ListenerPair<'m> {
             main: FilterPosition::for_filter(manifest, filter, config),
             execution,
             conditions,
-            tables: execution.possible_tables(manifest),
-            copies_by_id: copies_by_id(execution),
+            routes,
         }
     }
 
@@ -105,7 +124,7 @@ impl<'m> ListenerPair<'m> {
     pub fn copies_of(&self, route: Route<'_>) -> &[RouteCopy<'m>] {
         route
             .pinned_id()
-            .and_then(|id| self.copies_by_id.get(id))
+            .and_then(|id| self.routes.copies_by_id.get(id))
             .map_or(&[], Vec::as_slice)
     }
 

@@ -42,8 +42,12 @@ impl GuardNeed {
         manager: ConnectionManager<'_>,
         config: &Config,
     ) -> Option<Self> {
-        let table = manager.static_routes().map(|table| table.node());
-        Self::for_table(manifest, manager, table, config)
+        Self::with_routes(manifest, manager, config, Self::for_routes(manager))
+    }
+
+    /// Looks at a manager's routes alone, which is the costly part of [`Self::for_manager`].
+    pub fn for_routes(manager: ConnectionManager<'_>) -> Option<Self> {
+        Self::for_routes_in(manager, manager.static_routes().map(|table| table.node()))
     }
 
     /// Like [`Self::for_manager`], with this table. It is `None` if the routes are unknown.
@@ -52,6 +56,17 @@ impl GuardNeed {
         manager: ConnectionManager<'_>,
         table: Option<&Node>,
         config: &Config,
+    ) -> Option<Self> {
+        let of_routes = Self::for_routes_in(manager, table);
+        Self::with_routes(manifest, manager, config, of_routes)
+    }
+
+    /// Like [`Self::for_manager`], with the result of [`Self::for_routes`].
+    pub fn with_routes(
+        manifest: &Manifest,
+        manager: ConnectionManager<'_>,
+        config: &Config,
+        of_routes: Option<Self>,
     ) -> Option<Self> {
         if let Some(prefix) = &manifest.header_prefix {
             return Some(Self::seen(
@@ -63,14 +78,17 @@ impl GuardNeed {
             return Some(Self::seen("a rule has trust_route_retries", manager.span()));
         }
 
-        let of_routes = match table {
+        of_routes.or_else(|| Self::for_unreadable_value(manifest, config))
+    }
+
+    fn for_routes_in(manager: ConnectionManager<'_>, table: Option<&Node>) -> Option<Self> {
+        match table {
             Some(table) => Self::for_headers(table),
             None => {
                 let reason = "routes come from elsewhere, and may have any setting";
                 Some(Self::seen(reason, manager.route_source_span()))
             }
-        };
-        of_routes.or_else(|| Self::for_unreadable_value(manifest, config))
+        }
     }
 
     fn for_unreadable_value(manifest: &Manifest, config: &Config) -> Option<Self> {

@@ -131,9 +131,17 @@ impl<'m> RouteTable<'m> {
         listed.chain([(String::new(), VirtualHost(self.0))])
     }
 
-    /// The virtual hosts in a form that can be compared.
-    pub fn hosts_as_json(self) -> Option<serde_json::Value> {
-        self.0.get(HOSTS).map(Node::to_json)
+    /// Whether both tables have equal virtual hosts. Counting first spares most conversions.
+    pub fn has_same_hosts(self, other: RouteTable<'_>) -> bool {
+        let count = |table: RouteTable<'_>| {
+            table
+                .hosts_with_paths()
+                .flat_map(|(_, host)| host.routes())
+                .count()
+        };
+        let json = |table: RouteTable<'_>| table.0.get(HOSTS).map(Node::to_json);
+
+        count(self) == count(other) && json(self) == json(other)
     }
 
     /// The line of `internal_only_headers`, which Envoy removes from external requests; `None` if

@@ -101,7 +101,11 @@ impl<'a> RetryCheck<'a> {
     }
 
     /// Reports what needs the retry guard in a manager that `--into` has written without it.
-    pub fn check_manager(&self, report: &mut Report) {
+    pub fn check_manager(
+        &self,
+        need_of_routes: impl FnOnce(ConnectionManager<'_>) -> Option<GuardNeed>,
+        report: &mut Report,
+    ) {
         let Some(manager) = self.manager else { return };
 
         let of_filters = match self.control {
@@ -109,7 +113,8 @@ impl<'a> RetryCheck<'a> {
             RetryControl::SafeRetries(_) => GuardNeed::for_execution(manager),
             RetryControl::Guard(_) | RetryControl::ByModule | RetryControl::None => return,
         };
-        let of_manager = GuardNeed::for_manager(self.manifest, manager, self.config);
+        let of_manager =
+            GuardNeed::with_routes(self.manifest, manager, self.config, need_of_routes(manager));
 
         if let Some(need) = of_filters.or(of_manager) {
             report_need(&need, manager.path(), report);

@@ -2,7 +2,9 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Chain, Filter, Manifest, NodeAtPath};
-use idempotency_model::envoy::{Cluster, ConnectionManager, HttpFilter, Route, RouteTable};
+use idempotency_model::envoy::{
+    Cluster, ConnectionManager, GuardNeed, HttpFilter, Route, RouteTable,
+};
 use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
@@ -24,7 +26,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         rules: &RuleSet::new(config),
         retries: RetryCheck::for_clients(manifest, filter, config),
     };
-    check.retries.check_manager(report);
+    check.retries.check_manager(GuardNeed::for_routes, report);
 
     if let Some(table) = manager.and_then(|manager| manager.routes(manifest)) {
         check.check_table((&table.node).into(), &table.path, report);
@@ -84,7 +86,9 @@ pub fn check_execution_table(
         rules,
         retries: RetryCheck::for_executions(manifest, filter, config, execution),
     };
-    check.retries.check_manager(report);
+    check
+        .retries
+        .check_manager(|_| pair.routes.guard_need.clone(), report);
 
     let mut found = Report::default();
     pair.walk_execution(table, |visited| {
@@ -96,9 +100,8 @@ pub fn check_execution_table(
     });
 
     // If both listeners have the same routes, one fix serves both, so don't repeat the findings.
-    let hosts = RouteTable::from(&table.node).hosts_as_json();
     let may_be_reported = match pair.main.and_then(|main| main.manager.routes(manifest)) {
-        Some(main_table) => RouteTable::from(&main_table.node).hosts_as_json() == hosts,
+        Some(main_table) => RouteTable::from(&main_table.node).has_same_hosts((&table.node).into()),
         // Without the clients' table, `check` has looked at the tables outside any chain.
         None => true,
     };

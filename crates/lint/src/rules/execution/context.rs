@@ -49,11 +49,11 @@ fn differences(pair: &ListenerPair<'_>) -> Vec<Difference> {
             }
         }
         Routing::Repeated => {
-            if pair.tables.is_empty() {
+            if pair.routes.tables.is_empty() {
                 found.extend(Difference::from_route_source(pair.execution));
             }
 
-            for table in &pair.tables {
+            for table in &pair.routes.tables {
                 let routes = RouteTable::from(&table.node);
                 found.extend(Difference::from_internal_only_headers(routes, &table.path));
 

@@ -1,12 +1,14 @@
 //! Checks the execution listener of detached rules, and the related timeouts.
 
+use std::collections::HashMap;
+use std::ptr;
 use std::time::Duration;
 
 use envoy_config::blocks::covers_custom_method;
 use envoy_config::max_client_wait;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
-use idempotency_manifest::{Filter, Host, Manifest, NodeAtPath};
+use idempotency_manifest::{Filter, Host, Manifest, Node, NodeAtPath};
 use idempotency_model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Listener};
 use idempotency_model::execution::ExecutionTarget;
 
@@ -16,7 +18,7 @@ use idempotency_model::paths::overlap::Overlap;
 use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy::routes;
-use crate::rules::listener_pair::ListenerPair;
+use crate::rules::listener_pair::{ExecutionRoutes, ListenerPair};
 use crate::rules::redis::link;
 use crate::spelling::did_you_mean;
 
@@ -27,9 +29,18 @@ const REPORT_HEADERS: [&str; 3] = [
     "x-idempotency-execution-redirected",
 ];
 
+/// The routes of the execution listeners that earlier filters use, by their connection manager.
+pub type KnownRoutes<'m> = HashMap<*const Node, ExecutionRoutes<'m>>;
+
 /// Checks the timeouts of the clients' listener. Then checks the execution listener of
 /// `execute_cluster`, and those of `execute_else`.
-pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+pub fn check<'m>(
+    manifest: &'m Manifest,
+    filter: &Filter,
+    config: &Config,
+    known: &mut KnownRoutes<'m>,
+    report: &mut Report,
+) {
     if filter.host == Host::None {
         return;
     }
@@ -39,17 +50,18 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     }
 
     for target in ExecutionTarget::all(config) {
-        check_target(manifest, filter, config, &target, report);
+        check_target(manifest, filter, config, &target, known, report);
     }
 }
 
 /// Follows a cluster to its execution listener, and checks the cluster, the listener and its
 /// routes.
-fn check_target(
-    manifest: &Manifest,
+fn check_target<'m>(
+    manifest: &'m Manifest,
     filter: &Filter,
     config: &Config,
     target: &ExecutionTarget<'_>,
+    known: &mut KnownRoutes<'m>,
     report: &mut Report,
 ) {
     let name = target.cluster;
@@ -81,8 +93,12 @@ fn check_target(
         check_methods(manager, config, report);
     }
 
+    let routes = known
+        .entry(ptr::from_ref(manager.node()))
+        .or_insert_with(|| ExecutionRoutes::new(manifest, manager));
+
     // One configuration may serve several chains, each with an execution listener for its routes.
-    let pair = ListenerPair::new(manifest, filter, config, manager, target.conditions);
+    let pair = ListenerPair::new(manifest, filter, config, manager, routes, target.conditions);
     if pair.main.is_some_and(|main| target.excludes(main.manager)) {
         return;
     }
@@ -107,7 +123,7 @@ fn check_target(
 
 /// Checks each route table of the execution listener.
 fn check_tables(pair: &ListenerPair<'_>, filter: &Filter, report: &mut Report) {
-    for table in &pair.tables {
+    for table in &pair.routes.tables {
         check_route_timeouts(table, pair, report);
         routes::check_execution_table(pair, filter, table, report);
     }
