@@ -67,7 +67,7 @@ pub fn sample_bootstrap() -> String {
 /// The field `rules` with the manual's rule for payments, which is enforced.
 pub fn payment_rules() -> String {
     let mark = "<!-- test: save idempotency.yaml -->";
-    let file = yaml_after("docs/guides/payments.md", mark);
+    let file = yaml_after("docs/reference/keys.md", mark);
 
     file[file.find("rules:").unwrap()..].to_owned()
 }

@@ -40,13 +40,13 @@ pages! {
     envoy_on_redis: "docs/deploy/envoy.md" with "redis",
     envoy_on_postgres: "docs/deploy/envoy.md" with "postgres",
     istio: "docs/deploy/istio.md",
+    prepare: "docs/deploy/prepare.md" with "postgres",
     redis: "docs/deploy/redis.md",
-    run: "docs/deploy/run.md",
+    run: "docs/deploy/run.md" with "postgres",
     sql: "docs/deploy/sql.md",
     clients: "docs/guides/clients.md",
     grpc: "docs/guides/grpc.md",
     partially_applied_handlers: "docs/guides/partially-applied-handlers.md",
-    payments: "docs/guides/payments.md",
     streams: "docs/guides/streams.md",
     uploads: "docs/guides/uploads.md",
     web_application: "docs/guides/web-application.md",
@@ -56,6 +56,7 @@ pages! {
     checks: "docs/reference/checks.md",
     envoy_by_hand_on_redis: "docs/reference/envoy.md" with "redis",
     envoy_by_hand_on_postgres: "docs/reference/envoy.md" with "postgres",
+    keys: "docs/reference/keys.md",
     move_store: "docs/reference/move-store.md",
 }
 
