@@ -9,17 +9,16 @@ use testkit::exit;
 use testkit::files::read;
 use testkit::{FakeService, Port, Reply};
 
-/// The filter's counters in the manual's table.
+/// The filter's counters that the manual lists.
 fn documented_counters() -> Vec<String> {
-    let page = read("docs/reference/shadow.md");
-    // The names are in backticks, in the first cell of each row.
-    let cells = page
-        .lines()
-        .filter(|line| line.starts_with("| `"))
-        .map(|row| row.split('|').nth(1).unwrap());
-    let names: Vec<String> = cells
-        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
-        .filter(|name| !name.contains("vm_reload"))
+    let page = read("docs/reference/checks.md");
+    // The names are in backticks, in the paragraph below the mark.
+    let (_, rest) = page.split_once("<!-- shadow: counters -->\n").unwrap();
+    let (list, _) = rest.split_once("\n\n").unwrap();
+    let names: Vec<String> = list
+        .split('`')
+        .skip(1)
+        .step_by(2)
         .map(str::to_owned)
         .collect();
 
