@@ -8,7 +8,7 @@ use testkit::files::{files, read};
 const GUIDE: &str = "docs/guides/clients.md";
 const GERMAN_GUIDE: &str = "docs/de/clients.md";
 /// This page has the headers that need no action.
-const REFERENCE: &str = "docs/reference/clients.md";
+const REFERENCE: &str = "docs/reference/errors.md";
 /// The filter sends this header to services, and not to clients.
 const TO_SERVICES: &str = "x-idempotency-attempt";
 

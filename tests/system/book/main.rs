@@ -35,7 +35,7 @@ macro_rules! pages {
 
 pages! {
     quick_start: "docs/start/quick-start.md",
-    encryption: "docs/deploy/encryption.md",
+    encryption: "docs/reference/security.md",
     envoy_gateway: "docs/deploy/envoy-gateway.md",
     envoy_on_redis: "docs/deploy/envoy.md" with "redis",
     envoy_on_postgres: "docs/deploy/envoy.md" with "postgres",
@@ -43,7 +43,7 @@ pages! {
     prepare: "docs/deploy/prepare.md" with "postgres",
     redis: "docs/deploy/redis.md",
     run: "docs/deploy/run.md" with "postgres",
-    sql: "docs/deploy/sql.md",
+    sql: "docs/deploy/sql.md" with "postgres",
     clients: "docs/guides/clients.md",
     grpc: "docs/guides/grpc.md",
     partially_applied_handlers: "docs/guides/partially-applied-handlers.md",
@@ -57,7 +57,7 @@ pages! {
     envoy_by_hand_on_redis: "docs/reference/envoy.md" with "redis",
     envoy_by_hand_on_postgres: "docs/reference/envoy.md" with "postgres",
     keys: "docs/reference/keys.md",
-    move_store: "docs/reference/move-store.md",
+    move_store: "docs/reference/move-store.md" with "postgres",
 }
 
 #[test]
