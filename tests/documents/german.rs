@@ -19,7 +19,7 @@ fn each_german_page_has_the_code_of_its_original() {
         .partition(|page| page.path.starts_with("docs/de"));
     assert!(!german.is_empty());
 
-    // The original has the same file name, in one of three folders.
+    // The original has the same file name, in one of four folders.
     for page in german {
         let name = page.path.file_name().unwrap().to_str().unwrap();
         let named = |folder| {
@@ -27,7 +27,7 @@ fn each_german_page_has_the_code_of_its_original() {
                 .iter()
                 .find(|original| original.path == Path::new("docs").join(folder).join(name))
         };
-        let original = ["start", "guides", "reference"]
+        let original = ["start", "deploy", "guides", "reference"]
             .into_iter()
             .find_map(named)
             .unwrap();

@@ -1,5 +1,5 @@
 //! The Helm chart's examples `payments-TARGET.yaml`, which the guides copy, agree with the rule in
-//! the first YAML block of `docs/guides/payments.md`.
+//! the first YAML block of `docs/reference/keys.md`.
 
 use serde_json::{Value, json};
 use testkit::files::read;
@@ -66,13 +66,12 @@ fn the_rule_has_no_setting_besides_those_of_the_values_and_the_chart() {
         "execution": "detached",
         "in_flight": "wait",
         "wait_timeout": "30s",
-        "on_abandoned": "retain",
     });
     assert_eq!(rule, of_detached_chart);
 }
 
 fn rule_for_payments() -> Value {
-    let blocks = Page::parse("docs/guides/payments.md").code;
+    let blocks = Page::parse("docs/reference/keys.md").code;
     let (_, text) = blocks
         .iter()
         .find(|(language, _)| language == "yaml")

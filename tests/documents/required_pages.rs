@@ -1,11 +1,13 @@
-//! The seven pages that a user must read are short.
+//! The pages that a user must read are short.
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use testkit::files::read;
 
-const SHARED_PAGES: [&str; 6] = [
+const SHARED_PAGES: [&str; 8] = [
     "README.md",
     "docs/start/concepts.md",
+    "docs/deploy/prepare.md",
+    "docs/deploy/checklist.md",
     "docs/operate/restart.md",
     "docs/operate/resolve.md",
     "docs/guides/clients.md",

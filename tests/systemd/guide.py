@@ -11,6 +11,7 @@ from payments import ENVOY_PORT, await_service
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = "docs/deploy/envoy.md"
+PREPARE_PAGE = "docs/deploy/prepare.md"
 REFERENCE = "docs/reference/envoy.md"
 SQL_PAGE = "docs/deploy/sql.md"
 # Our units don't know these names, so only the guide's step keeps the store running during a drain.
@@ -49,7 +50,7 @@ def follow(machine: Machine, store: str, units: Units) -> None:
     machine.path(f"{FIRST_FOLDER}/envoy.yaml").write_text(block("test: save envoy.yaml"))
     machine.run("chmod 600 envoy.yaml", FIRST_FOLDER)
     for script in [
-        block("test: run", "> password"),
+        block("test: run", "> password", page=PREPARE_PAGE),
         block(f"test/{store}: run", "idempotency init"),
         block("test: run", "idempotency protect"),
         block("test: run", "s/mode: shadow/mode: enforce/"),
@@ -98,7 +99,7 @@ def block(mark: str, containing: str = "", page: str = PAGE) -> str:
 
 def start_redis(machine: Machine) -> None:
     """Starts Debian's unit under another name, with the page's flags as its configuration."""
-    command = " ".join(shlex.split(block("test/redis: start 6390").replace("\\\n", "")))
+    command = " ".join(shlex.split(block("test/redis: start 6390", page=PREPARE_PAGE).replace("\\\n", "")))
     settings = ["dir /var/lib/redis", *command.split(" --")[1:]]
     machine.path("/etc/redis/redis.conf").write_text("\n".join(settings))
     machine.run(f"""
@@ -116,4 +117,4 @@ def start_postgres(machine: Machine) -> None:
         sed "s/VERSION/$version/g" /opt/guest/postgresql.service > /etc/systemd/system/{STORE_UNITS["postgres"]}
         systemctl enable --now {STORE_UNITS["postgres"]}
     """)
-    machine.run(block("test/postgres: run", "CREATE USER"))
+    machine.run(block("test/postgres: run", "CREATE USER", page=PREPARE_PAGE))

@@ -10,7 +10,7 @@ use testkit::files::{files, payment_rules, read, sample_bootstrap};
 use testkit::scratch::Scratch;
 use testkit::*;
 
-const GUIDE: &str = "docs/guides/payments.md";
+const GUIDE: &str = "docs/reference/keys.md";
 
 /// The rule for payments, on Redis.
 fn settings() -> String {

@@ -1,6 +1,6 @@
 //! The filter in front of the service: `run`, or the Envoy of docs/deploy/envoy.md.
 //!
-//! Both have the rule of docs/guides/payments.md, which runs the requests below `/payments`
+//! Both have the rule of docs/reference/keys.md, which runs the requests below `/payments`
 //! detached. "The page" is docs/operate/restart.md.
 
 use std::net::SocketAddr;

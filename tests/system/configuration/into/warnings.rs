@@ -1,7 +1,7 @@
 //! Which warnings `--into` prints and in which order, and what the remedy for a rate limit does on
 //! a real Envoy.
 //!
-//! The guide is docs/deploy/envoy.md, and the rule is from docs/guides/payments.md. The guide's
+//! The guide is docs/deploy/envoy.md, and the rule is from docs/reference/keys.md. The guide's
 //! bootstrap has no authentication, and the tests use the embedded store, so each file gets the two
 //! warnings [`SCOPE`] and [`STORE`].
 
