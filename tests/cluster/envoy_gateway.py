@@ -48,6 +48,7 @@ MARKING_LUA = {"type": "Inline", "inline": 'function envoy_on_response(handle) h
 
 class EnvoyGateway(Operations, Shadow):
     page = "deploy/envoy-gateway.md"
+    control_plane = "envoy-gateway"
     metrics_port = 19001
     idle_policy = "backendtrafficpolicy payments"
     idle_timeout_path = "/spec/timeout"
@@ -151,8 +152,8 @@ class EnvoyGateway(Operations, Shadow):
             self.run(f"kubectl create secret generic registry --from-file=ca.crt={shlex.quote(self.settings.registry_ca)}")
         self.shell.write("values.yaml", self.guide("values") + self.registry_values())
 
-        notes = self.run(self.guide("secrets") + self.guide("install"))
-        printed = self.check_from_shadow_mode(notes, self.proxies(), SYSTEM, self.guide("test"))
+        notes = self.run(self.guide("secrets") + self.own_step("install"))
+        printed = self.check_from_shadow_mode(notes, self.proxies(), SYSTEM, self.own_step("test"))
         for value in ["routeTable", "envoyGateway.backstop"]:
             advice = printed.partition(f"add to `{value}`:")[2].split("\n\n")[0]
             expect(self.table("unlisted") in advice, f"the notes don't name the listener that {value} lacks: {printed}")

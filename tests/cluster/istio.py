@@ -95,6 +95,7 @@ spec:
 
 class Istio(Stale):
     page = "deploy/istio.md"
+    control_plane = "istio"
     metrics_port = 15090
     idle_policy = "destinationrule payments"
     idle_timeout_path = "/spec/trafficPolicy"
@@ -117,11 +118,11 @@ class Istio(Stale):
         prepare = "".join(self.guide(name) for name in pods)
         self.run(prepare + self.guide(self.patch_block))
         self.settle(self.proxies)
-        notes = self.run(prepare + self.guide("install"))
-        self.check_from_shadow_mode(notes, self.proxies, self.namespace, prepare + self.guide("restart") + self.guide("test"))
+        notes = self.run(prepare + self.own_step("install"))
+        self.check_from_shadow_mode(notes, self.proxies, self.namespace, prepare + self.own_step("restart") + self.own_step("test"))
 
     def remove(self):
-        self.check_removal(f"PROXIES={self.proxies}\n" + self.guide("restart"))
+        self.check_removal(f"PROXIES={self.proxies}\n" + self.own_step("restart"))
 
     def check_update_with_old_pods(self, values, pods):
         """The chart changes while the pods load the module of 0.11.0. The arguments name blocks of the guide."""

@@ -10,6 +10,8 @@ import uuid
 from shell import ROOT, Shell, block, expect, until
 
 CHART_PAGE = "reference/chart.md"
+# Both guides continue on this page.
+INSTALL_PAGE = "deploy/kubernetes.md"
 QUICK = [{"delay": 0.3}]
 # The last kind outlasts the others, so that a stopping pod has an execution and no client.
 MIXED = [*QUICK * 3, {"delay": 8}, {"delay": 20, "leaves": True}]
@@ -22,6 +24,7 @@ NOT_PORTABLE = {"x-note": "caf\xe9"}
 
 class Namespace:
     page = ""
+    control_plane = ""
     has_sidecars = False
     database = "redis"
     metrics_port = 0
@@ -46,6 +49,13 @@ class Namespace:
         for sample, own in self.names.items():
             text = re.sub(sample, own, text)
         return text
+
+    def shared_step(self, name):
+        return self.guide(name, INSTALL_PAGE)
+
+    def own_step(self, name):
+        """A block that the shared page has once for each control plane."""
+        return self.shared_step(f"{self.control_plane}-{name}")
 
     def service_step(self, name, page=None):
         """A block that the guide runs in the service's namespace."""

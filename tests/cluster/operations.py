@@ -48,7 +48,7 @@ class Operations(Recoveries):
                 until("the rule is gone", lambda: all(self.route_of("/refunds") == "payments" for _ in range(4)))
 
     def check_listener_in_front(self):
-        self.shell.write("ports.yaml", self.guide("port-names"))
+        self.shell.write("ports.yaml", self.guide("port-names", CHART_PAGE))
         front = {"name": "front", "port": 80, "protocol": "HTTP", "hostname": FRONT_HOST}
 
         with self.controller_with(self.controller_settings() + "\nruntimeFlags: { enabled: [ XDSNameSchemeV2 ] }\n"):

@@ -22,7 +22,7 @@ class Shadow(Cases):
         self.check_shadow_run(proxies, namespace)
 
         with self.older_connections("connections from shadow mode"), self.load("the change to enforcing", QUICK, also=FROM_SHADOW_MODE):
-            printed = self.run(self.guide("compare") + self.guide("enforce") + last_steps)
+            printed = self.run(self.shared_step("compare") + self.shared_step("enforce") + last_steps)
         expect("WARNING" not in notes + printed, notes + printed)
         self.check_test_pods(printed)
         self.report("the guide", f"helm test passes at the first try; {len((notes + printed).splitlines())} lines of output")
@@ -30,13 +30,13 @@ class Shadow(Cases):
 
     def check_removal(self, restart):
         """`restart` is the guide's script that ends older connections."""
-        render = self.guide("compare").splitlines(keepends=True)[0]
-        self.run(render + self.guide("check-removal") + self.guide("disable") + restart)
+        render = self.shared_step("compare").splitlines(keepends=True)[0]
+        self.run(render + self.shared_step("check-removal") + self.shared_step("disable") + restart)
         self.await_filter(is_there=False)
         self.check_uninstall()
 
     def check_without_shadow_mode(self):
-        self.run(self.guide("disable"))
+        self.run(self.shared_step("disable"))
         self.await_filter(is_there=False)
         with self.older_connections():
             self.run(self.upgrade())
@@ -60,7 +60,7 @@ class Shadow(Cases):
 
     def shadow_verdicts(self, proxies):
         """The line of each verdict. The guide's loop ends at the first proxy that doesn't pass."""
-        ended = self.shell.attempt(f"PROXIES={proxies}\n" + self.guide("check"))
+        ended = self.shell.attempt(f"PROXIES={proxies}\n" + self.own_step("check"))
         verdicts = re.findall(VERDICT, ended.stdout)
         has_passed = bool(verdicts) and verdicts[-1].startswith("PASS")
         expect((ended.returncode == 0) == has_passed, ended.stdout + ended.stderr)

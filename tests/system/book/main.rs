@@ -36,10 +36,10 @@ macro_rules! pages {
 pages! {
     quick_start: "docs/start/quick-start.md",
     encryption: "docs/reference/security.md",
-    envoy_gateway: "docs/deploy/envoy-gateway.md",
+    envoy_gateway: "docs/deploy/kubernetes.md" with "envoy-gateway",
     envoy_on_redis: "docs/deploy/envoy.md" with "redis",
     envoy_on_postgres: "docs/deploy/envoy.md" with "postgres",
-    istio: "docs/deploy/istio.md",
+    istio: "docs/deploy/kubernetes.md" with "istio",
     prepare: "docs/deploy/prepare.md" with "postgres",
     redis: "docs/deploy/redis.md",
     run: "docs/deploy/run.md" with "postgres",

@@ -134,6 +134,7 @@ fn no_block_that_is_appended_to_the_guides_values_drops_their_key_prefix() {
         ("docs/reference/chart.md", "gateway"),
         ("docs/deploy/istio.md", "gateway"),
         ("docs/deploy/envoy-gateway.md", "envoy-gateway"),
+        ("docs/deploy/kubernetes.md", "gateway"),
     ] {
         let values = read(format!("{CHART}/examples/payments-{target}.yaml"));
         let key_prefix = parse_yaml(&values)["filter"]["store"]["redis"]["key_prefix"].take();
