@@ -68,11 +68,11 @@ fn check(rule: &Value, form: Form, trailers: &Lines<'_>, expected: &str) {
     }
 }
 
-/// grpcio, gRPC for Python, answers 8 when it is overloaded. `docs/reference/grpc.md` shows a
+/// grpcio, gRPC for Python, answers 8 when it is overloaded. `docs/guides/grpc.md` shows a
 /// setting under which that status releases the key, and this test reads the setting from there.
 #[test]
 fn a_call_that_grpcio_sheds_runs_on_its_retry_with_the_setting_that_the_page_shows() {
-    let page = testkit::files::read("docs/reference/grpc.md");
+    let page = testkit::files::read("docs/guides/grpc.md");
     let setting = page
         .lines()
         .find(|line| line.starts_with("grpc_release_statuses:"))
