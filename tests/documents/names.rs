@@ -135,10 +135,14 @@ fn assert_is_a_test(path: &Path, file: &str, name: &str) {
 }
 
 #[test]
-fn every_row_of_the_evidence_cites_a_test() {
-    let page = "docs/dev/evidence.md";
+fn every_guarantee_in_the_table_cites_a_test() {
+    let page = "docs/dev/testing.md";
     let text = read(page);
-    let tables = text.split("\n\n").filter(|part| part.starts_with('|'));
+    let section = text
+        .split("\n## ")
+        .find(|section| section.starts_with("The tests of the guarantees\n"))
+        .unwrap_or_else(|| panic!("{page} lacks the section on the guarantees"));
+    let tables = section.split("\n\n").filter(|part| part.starts_with('|'));
     // The first two lines of a table are its heading and its rule.
     let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
     assert!(!rows.is_empty(), "{page} has no rows");
