@@ -54,8 +54,8 @@ pages! {
     resolve: "docs/operate/resolve.md",
     upgrade: "docs/operate/upgrade.md",
     checks: "docs/reference/checks.md",
-    envoy_by_hand_on_redis: "docs/reference/envoy.md" with "redis",
-    envoy_by_hand_on_postgres: "docs/reference/envoy.md" with "postgres",
+    envoy_by_hand_on_redis: "docs/reference/run.md" with "redis",
+    envoy_by_hand_on_postgres: "docs/reference/run.md" with "postgres",
     keys: "docs/reference/keys.md",
     move_store: "docs/reference/move-store.md" with "postgres",
 }
