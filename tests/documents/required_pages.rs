@@ -13,11 +13,11 @@ const SHARED_PAGES: [&str; 8] = [
     "docs/guides/clients.md",
     "docs/operate/monitor.md",
 ];
-const SETUP_GUIDES: [&str; 4] = [
-    "docs/deploy/envoy.md",
-    "docs/deploy/istio.md",
-    "docs/deploy/envoy-gateway.md",
-    "docs/deploy/run.md",
+const SETUP_GUIDES: [&[&str]; 4] = [
+    &["docs/deploy/envoy.md"],
+    &["docs/deploy/istio.md", "docs/deploy/kubernetes.md"],
+    &["docs/deploy/envoy-gateway.md", "docs/deploy/kubernetes.md"],
+    &["docs/deploy/run.md"],
 ];
 const MAX_WORDS: usize = 7000;
 
@@ -26,10 +26,11 @@ fn each_setup_requires_at_most_7000_words() {
     let shared_words: usize = SHARED_PAGES.into_iter().map(words_outside_code).sum();
 
     for guide in SETUP_GUIDES {
-        let words = shared_words + words_outside_code(guide);
+        let own_words: usize = guide.iter().copied().map(words_outside_code).sum();
+        let words = shared_words + own_words;
         assert!(
             words <= MAX_WORDS,
-            "{words} words with {guide}: move a whole topic to the reference, and don't squeeze sentences"
+            "{words} words with {guide:?}: move a whole topic to the reference, and don't squeeze sentences"
         );
     }
 }
