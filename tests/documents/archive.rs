@@ -14,7 +14,7 @@ fn the_archive_has_each_file_that_a_guide_installs_or_copies() {
         "deploy/istio.md",
         "deploy/run.md",
         "operate/restart.md",
-        "reference/envoy.md",
+        "reference/run.md",
     ];
 
     for guide in guides {

@@ -12,7 +12,7 @@ from payments import ENVOY_PORT, await_service
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = "docs/deploy/envoy.md"
 PREPARE_PAGE = "docs/deploy/prepare.md"
-REFERENCE = "docs/reference/envoy.md"
+REFERENCE = "docs/reference/run.md"
 SQL_PAGE = "docs/deploy/sql.md"
 # Our units don't know these names, so only the guide's step keeps the store running during a drain.
 STORE_UNITS = {"postgres": "postgresql-17.service", "redis": "redis6.service"}

@@ -205,10 +205,10 @@ async fn a_payment_that_a_sidecar_has_refused_runs_once_on_a_retry_through_the_g
     }
 }
 
-/// Guarantees advises these retries for an Envoy without the filter that stands behind it.
+/// The manual advises these retries for an Envoy without the filter that stands behind it.
 #[tokio::test(flavor = "multi_thread")]
 async fn payments_run_after_an_outage_behind_a_second_envoy_with_the_advised_retries() {
-    let page = files::read("docs/reference/guarantees.md");
+    let page = files::read("docs/reference/proxies.md");
     let (_, advice) = page.split_once("Allow only `retry_on: ").unwrap();
     let (conditions, _) = advice.split_once('`').unwrap();
 

@@ -18,7 +18,7 @@ use testkit::*;
 pub fn recipe(heading: &str, language: &str) -> Value {
     let read = |page| std::fs::read_to_string(repository().join(page)).unwrap();
     let text = [
-        "docs/reference/envoy.md",
+        "docs/reference/run.md",
         "docs/guides/uploads.md",
         "docs/reference/limits.md",
     ]

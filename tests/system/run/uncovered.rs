@@ -81,7 +81,7 @@ fn listed() -> Vec<String> {
         .split("## What the service and the client see")
         .nth(1)
         .unwrap()
-        .split("\n## ")
+        .split("\n#")
         .next()
         .unwrap();
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use testkit::cli;
 use testkit::files::read;
 
-const PAGE: &str = "docs/reference/envoy.md";
+const PAGE: &str = "docs/reference/run.md";
 
 /// Drains the Envoy with this admin interface, and leaves it running.
 pub fn drain_command(admin: SocketAddr, limit_seconds: u32) -> Command {

@@ -9,7 +9,7 @@ use crate::command::replaced;
 use crate::restart::front::Front;
 
 pub const PATH: &str = "docs/operate/restart.md";
-const REFERENCE: [&str; 2] = ["docs/reference/restart.md", "docs/reference/proxies.md"];
+const REFERENCE: [&str; 2] = ["docs/reference/execution.md", "docs/reference/proxies.md"];
 pub const SCRIPT: &str = "deploy/restart/restart-service.sh";
 pub const DROP_IN: &str = "deploy/restart/pause-payments.conf";
 
