@@ -133,7 +133,13 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
             text,
         } = &alert;
 
-        assert_runbook_is_complete(name, runbook);
+        let (page, anchor) = runbook.split_once('#').unwrap();
+        assert_eq!(
+            anchor,
+            name.to_lowercase(),
+            "{name} links to its own heading"
+        );
+        assert_runbook_is_complete(name, page);
         assert_index_has_row(&index, name, severity, runbook);
         assert!(
             ["critical", "warning"].contains(&severity.as_str()),
@@ -142,7 +148,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
 
         let unknown: Vec<_> = names_in(text).difference(&known).cloned().collect();
         assert!(unknown.is_empty(), "{name}: {unknown:?}");
-        pages.insert(runbook.clone());
+        pages.insert(page.to_owned());
     }
 
     // The folder has no page that no alert leads to.
@@ -153,48 +159,35 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
     assert_eq!(there.collect::<BTreeSet<_>>(), pages);
 }
 
-/// The runbook names its alert, and has more than 40 bytes, about a sentence, in each section.
-fn assert_runbook_is_complete(name: &str, runbook: &str) {
-    let page = read(&format!("docs/runbooks/{runbook}"));
-    assert!(
-        page.contains(&format!("`{name}`")),
-        "{runbook} does not name {name}"
-    );
-    for section in [
-        "First command",
-        "What it means",
-        "What to check",
-        "What to do",
-        "What not to do",
-    ] {
-        let (_, rest) = page
-            .split_once(&format!("\n## {section}\n"))
-            .unwrap_or_else(|| panic!("{runbook}: {section}"));
-        assert!(
-            rest.split("\n## ").next().unwrap().trim().len() > 40,
-            "{runbook}: {section}"
-        );
-    }
+/// Under the alert's heading, the page says what the alert means, then gives a command, and then
+/// says what to do.
+fn assert_runbook_is_complete(name: &str, page: &str) {
+    let text = read(&format!("docs/runbooks/{page}"));
+    let (_, rest) = text
+        .split_once(&format!("\n## {name}\n"))
+        .unwrap_or_else(|| panic!("{page} has no heading {name}"));
+    let section = rest.split("\n## ").next().unwrap();
 
-    // Its first shell block begins with a tool that an operator has.
-    let command = page.split("```sh\n").nth(1).unwrap();
+    let (meaning, rest) = section
+        .split_once("```sh\n")
+        .unwrap_or_else(|| panic!("{name} has no command"));
+    let (command, steps) = rest.split_once("```\n").unwrap();
+
+    // 40 bytes are about a sentence.
+    assert!(meaning.trim().len() > 40, "{name}: what it means");
+    assert!(steps.trim().len() > 40, "{name}: what to do");
     assert!(
         ["idempotency ", "redis-cli ", "helm ", "curl "]
             .iter()
-            .any(|name| command.starts_with(name)),
-        "{runbook}"
+            .any(|tool| command.starts_with(tool)),
+        "{name} must begin with a tool that an operator has"
     );
 }
 
 /// The index has a row for the alert, with its severity and a link to the runbook.
 fn assert_index_has_row(index: &str, name: &str, severity: &str, runbook: &str) {
-    let row = index
-        .lines()
-        .find(|line| line.starts_with(&format!("| `{name}` | {severity} |")));
-    assert!(
-        row.is_some_and(|row| row.contains(&format!("({runbook})"))),
-        "{name}"
-    );
+    let row = format!("\n| [`{name}`]({runbook}) | {severity} |");
+    assert!(index.contains(&row), "{name}");
 }
 
 /// Each counter `retained.REASON` counts the records that have failed for that reason.
@@ -342,12 +335,13 @@ fn check_panels(dashboard: &Value) -> BTreeSet<String> {
             shown.extend(names);
         }
 
-        // Each panel but a heading links to a page that exists.
+        // Each panel but a heading links to a page that exists. `tests/documents/links.rs` checks
+        // the anchors.
         if panel["type"] != "row" {
             let runbook = panel["links"][0]["url"].as_str().unwrap();
             assert!(
                 Path::new(env!("CARGO_MANIFEST_DIR"))
-                    .join(runbook)
+                    .join(runbook.split('#').next().unwrap())
                     .is_file(),
                 "{title}: {runbook}"
             );

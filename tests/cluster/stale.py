@@ -39,7 +39,7 @@ class Stale(Shadow):
 
         expect(self.in_shadow_mode(pods), "another change has healed the proxies")
         before = self.run("kubectl get envoyfilters -o name")
-        self.run(self.guide("test", "runbooks/backstop.md"))
+        self.run(self.guide("test", "runbooks/filter-failed.md"))
         expect(not self.in_shadow_mode(pods), "helm test has left a proxy in shadow mode")
         expect(self.run("kubectl get envoyfilters -o name") == before, "helm test has left an EnvoyFilter")
         with self.load("helm test has healed the same pods", QUICK):

@@ -377,7 +377,8 @@ fn packing_accepts_a_runbook_url_and_includes_a_schema() {
     });
 
     let alerts = std::fs::read_to_string(out.path().join("observability/alerts.yaml")).unwrap();
-    assert!(alerts.contains("runbook_url: https://ops.example/run/store-unreachable.md\n"));
+    let url = "https://ops.example/run/store-outage.md#idempotencystoreunreachable";
+    assert!(alerts.contains(&format!("runbook_url: {url}\n")));
     assert!(!alerts.contains("runbook_url: docs/"));
     let shipped = std::fs::read(out.path().join("idempotency.schema.json")).unwrap();
     assert_eq!(json_of(&shipped), json!({"type": "object"}));

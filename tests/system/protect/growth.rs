@@ -13,7 +13,7 @@ use testkit::{
 use super::Folder;
 use super::capacity::add_quotas;
 
-const RUNBOOK: &str = "docs/runbooks/store-filling.md";
+const RUNBOOK: &str = "docs/runbooks/store-full.md";
 
 struct GrowingShop {
     folder: Folder,

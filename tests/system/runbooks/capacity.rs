@@ -20,11 +20,11 @@ const MEMORY_FILLING: &str = "IdempotencyExecutionMemoryFilling";
 
 #[rustfmt::skip]
 pub const ALERTS: [AlertCase; 5] = [
-    AlertCase { name: QUOTA_FILLING, runbook: "store-filling", exit_code: 0, output: "" },
-    AlertCase { name: QUOTA_RUNNING_OUT, runbook: "store-filling", exit_code: 0, output: "" },
-    AlertCase { name: STORE_FILLING, runbook: "store-filling", exit_code: 0, output: "" },
-    AlertCase { name: RESPONSES_DROPPED, runbook: "store-full", exit_code: 0, output: "" },
-    AlertCase { name: MEMORY_FILLING, runbook: "execution-unavailable", exit_code: 0, output: "" },
+    AlertCase { name: QUOTA_FILLING, exit_code: 0, output: "" },
+    AlertCase { name: QUOTA_RUNNING_OUT, exit_code: 0, output: "" },
+    AlertCase { name: STORE_FILLING, exit_code: 0, output: "" },
+    AlertCase { name: RESPONSES_DROPPED, exit_code: 0, output: "" },
+    AlertCase { name: MEMORY_FILLING, exit_code: 0, output: "" },
 ];
 
 const STORE_LIMIT_BYTES: u64 = 16 << 20;

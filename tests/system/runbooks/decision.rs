@@ -10,7 +10,6 @@ use super::{AlertCase, pay, run_first_command, start_prometheus, wait_until_fire
 
 pub const ALERT: AlertCase = AlertCase {
     name: "IdempotencyRecordNeedsDecision",
-    runbook: "record-needs-decision",
     exit_code: 0,
     output: "failed",
 };
@@ -75,7 +74,7 @@ async fn an_abandoned_record_fires_with_its_first_424() {
         (ask(&envoy, Protocol::Http1, &request).await.status == 424).then_some(())
     })
     .await;
-    run_first_command(ALERT.runbook, &envoy, &redis, 0, "abandoned");
+    run_first_command(ALERT.name, &envoy, &redis, 0, "abandoned");
     wait_until_fired(&prometheus, &[ALERT]).await;
 
     barrier.open();

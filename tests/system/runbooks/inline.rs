@@ -8,9 +8,8 @@ use super::AlertCase;
 
 pub const ALERT: AlertCase = AlertCase {
     name: "IdempotencyRunsInline",
-    runbook: "execution-unavailable",
     exit_code: 0,
-    output: "",
+    output: "idempotency_detached_inline{} 11",
 };
 
 /// Only the route named `usual` is detached, like a Service without routes behind a waypoint.
@@ -50,6 +49,7 @@ async fn it_fires_while_over_a_tenth_of_the_payments_runs_inline() {
     envoy.wait_metric("detached_inline", 11, PATIENCE).await;
     timeline.advance(20, &envoy.scrape().await);
     timeline.assert_fired(1, &[ALERT.name]);
+    ALERT.check_runbook(&envoy, &Redis::start().await);
 
     pay(&envoy, &service, "/usual", 10).await;
     envoy.wait_metric("detached", 29, PATIENCE).await;

@@ -53,9 +53,9 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
 
     crash_vm(&crashing).await;
 
-    // The runbook `vm-failed` has two alerts: one for the crash, and one for the absent filter.
+    // One alert is for the crash, and one for the absent filter.
     let mut alerts = PROCESS_ALERTS.to_vec();
-    alerts.retain(|alert| alert.runbook == "vm-failed");
+    alerts.retain(|alert| ["IdempotencyVmFailed", "IdempotencyFilterAbsent"].contains(&alert.name));
     wait_until_fired(&prometheus, &alerts).await;
 }
 

@@ -21,19 +21,18 @@ use testkit::files::read;
 use testkit::prometheus::{History, Prometheus};
 use testkit::*;
 
-/// An alert, its runbook, and the exit code and a part of the output of the runbook's first command
-/// during the fault.
+/// An alert, and the exit code and a part of the output of its runbook's first command during the
+/// fault.
 #[derive(Clone, Copy, Debug)]
 pub struct AlertCase {
     name: &'static str,
-    runbook: &'static str,
     exit_code: i32,
     output: &'static str,
 }
 
 impl AlertCase {
     fn check_runbook(self, envoy: &Envoy, redis: &Redis) {
-        run_first_command(self.runbook, envoy, redis, self.exit_code, self.output);
+        run_first_command(self.name, envoy, redis, self.exit_code, self.output);
     }
 }
 
@@ -45,74 +44,71 @@ const WINDOW: Duration = Duration::from_secs(6);
 const REQUEST_ALERTS: [AlertCase; 9] = [
     decision::ALERT,
     // A retry has taken the record over by then. `take_over_a_running_payment` checks the output.
-    AlertCase { name: "IdempotencyAbandonedRecords", runbook: "abandoned-records", exit_code: 0, output: "" },
-    AlertCase { name: "IdempotencyClaimsLost", runbook: "claims-lost", exit_code: 0, output: "ATTEMPT" },
-    AlertCase { name: "IdempotencyFailedRecordsRising", runbook: "failed-records", exit_code: 0, output: "failed status" },
-    AlertCase { name: "IdempotencyMismatches", runbook: "mismatches", exit_code: 0, output: "a body of 1 bytes" },
-    AlertCase { name: "IdempotencyCallersUnknown", runbook: "callers-unknown", exit_code: 1, output: "x-account-id" },
-    AlertCase { name: "IdempotencyRouteMisconfigured", runbook: "route-misconfigured", exit_code: 1, output: "route-rule" },
-    AlertCase { name: "IdempotencyKeysIgnored", runbook: "keys-ignored", exit_code: 1, output: "rule" },
-    AlertCase { name: "IdempotencyBodyNotReadable", runbook: "body-not-readable", exit_code: 1, output: "stop-iteration" },
+    AlertCase { name: "IdempotencyAbandonedRecords", exit_code: 0, output: "" },
+    AlertCase { name: "IdempotencyClaimsLost", exit_code: 0, output: "ATTEMPT" },
+    AlertCase { name: "IdempotencyFailedRecordsRising", exit_code: 0, output: "failed status" },
+    AlertCase { name: "IdempotencyMismatches", exit_code: 0, output: "a body of 1 bytes" },
+    AlertCase { name: "IdempotencyCallersUnknown", exit_code: 1, output: "x-account-id" },
+    AlertCase { name: "IdempotencyRouteMisconfigured", exit_code: 1, output: "route-rule" },
+    AlertCase { name: "IdempotencyKeysIgnored", exit_code: 1, output: "rule" },
+    AlertCase { name: "IdempotencyBodyNotReadable", exit_code: 1, output: "stop-iteration" },
 ];
 
 /// Redis is down.
 #[rustfmt::skip]
 const OUTAGE_ALERTS: [AlertCase; 2] = [
-    AlertCase { name: "IdempotencyUnprotectedRequests", runbook: "unprotected-requests", exit_code: 3, output: "nothing accepts connections there" },
-    AlertCase { name: "IdempotencyStoreUnreachable", runbook: "store-unreachable", exit_code: 3, output: "nothing accepts connections there" },
+    AlertCase { name: "IdempotencyUnprotectedRequests", exit_code: 3, output: "nothing accepts connections there" },
+    AlertCase { name: "IdempotencyStoreUnreachable", exit_code: 3, output: "nothing accepts connections there" },
 ];
 
 /// Faults in Envoy's own process.
 #[rustfmt::skip]
 const PROCESS_ALERTS: [AlertCase; 7] = [
-    AlertCase { name: "IdempotencyStoreFull", runbook: "store-full", exit_code: 0, output: "idempotency_store_full{} " },
-    AlertCase { name: "IdempotencyRecordsEvicted", runbook: "records-evicted", exit_code: 0, output: "new keys per second" },
-    AlertCase { name: "IdempotencyExecutionUnavailable", runbook: "execution-unavailable", exit_code: 1, output: "execute-cluster" },
-    AlertCase { name: "IdempotencyVmFailed", runbook: "vm-failed", exit_code: 0, output: "vm_reload_success: 1" },
-    AlertCase { name: "IdempotencyFilterAbsent", runbook: "vm-failed", exit_code: 0, output: "remote_load_fetch_failures: 1" },
-    AlertCase { name: "IdempotencyInternalErrors", runbook: "internal-errors", exit_code: 0, output: "found 1 filter" },
-    AlertCase { name: "IdempotencyOverShare", runbook: "over-share", exit_code: 0, output: "payments" },
+    AlertCase { name: "IdempotencyStoreFull", exit_code: 0, output: "idempotency_store_full{} " },
+    AlertCase { name: "IdempotencyRecordsEvicted", exit_code: 0, output: "new keys per second" },
+    AlertCase { name: "IdempotencyExecutionUnavailable", exit_code: 1, output: "execute-cluster" },
+    AlertCase { name: "IdempotencyVmFailed", exit_code: 0, output: "vm_reload_success: 1" },
+    AlertCase { name: "IdempotencyFilterAbsent", exit_code: 0, output: "remote_load_fetch_failures: 1" },
+    AlertCase { name: "IdempotencyInternalErrors", exit_code: 0, output: "found 1 filter" },
+    AlertCase { name: "IdempotencyOverShare", exit_code: 0, output: "payments" },
 ];
 
 /// Redis is slow or set to evict, duplicates pile up, or a record can't be decrypted.
 #[rustfmt::skip]
 const REDIS_ALERTS: [AlertCase; 4] = [
     // A pause doesn't count as a slow command, so the slow log may be empty.
-    AlertCase { name: "IdempotencyStoreSlow", runbook: "store-slow", exit_code: 0, output: "" },
-    AlertCase { name: "IdempotencyConflictStorm", runbook: "conflict-storm", exit_code: 0, output: "payments" },
-    AlertCase { name: "IdempotencyRedisEvicts", runbook: "redis-evicts", exit_code: 0, output: "maxmemory_policy:allkeys-lru" },
-    AlertCase { name: "IdempotencyRecordsUnreadable", runbook: "records-unreadable", exit_code: 0, output: "completed" },
+    AlertCase { name: "IdempotencyStoreSlow", exit_code: 0, output: "" },
+    AlertCase { name: "IdempotencyConflictStorm", exit_code: 0, output: "payments" },
+    AlertCase { name: "IdempotencyRedisEvicts", exit_code: 0, output: "maxmemory_policy:allkeys-lru" },
+    AlertCase { name: "IdempotencyRecordsUnreadable", exit_code: 0, output: "completed" },
 ];
 
 /// Redis can lose records, and does.
 #[rustfmt::skip]
 const LOST_RECORD_ALERTS: [AlertCase; 2] = [
-    AlertCase { name: "IdempotencyRedisCanLoseRecords", runbook: "redis-loses-records", exit_code: 0, output: "aof_enabled:0" },
-    AlertCase { name: "IdempotencyRedisLostRecords", runbook: "redis-loses-records", exit_code: 0, output: "uptime_in_seconds" },
+    AlertCase { name: "IdempotencyRedisCanLoseRecords", exit_code: 0, output: "aof_enabled:0" },
+    AlertCase { name: "IdempotencyRedisLostRecords", exit_code: 0, output: "uptime_in_seconds" },
 ];
 
 /// Results can't be written.
 #[rustfmt::skip]
 const LOST_WRITE_ALERTS: [AlertCase; 2] = [
-    AlertCase { name: "IdempotencyOutboxFilling", runbook: "outbox-filling", exit_code: 3, output: "no answer within" },
+    AlertCase { name: "IdempotencyOutboxFilling", exit_code: 3, output: "no answer within" },
     // The records may have expired by then, so the list may be empty.
-    AlertCase { name: "IdempotencyWritesLost", runbook: "writes-lost", exit_code: 0, output: "" },
+    AlertCase { name: "IdempotencyWritesLost", exit_code: 0, output: "" },
 ];
 
 /// This runbook's command needs a cluster, so `make cluster-test` exercises it.
 #[rustfmt::skip]
-const BACKSTOP_ALERTS: [AlertCase; 1] = [AlertCase { name: "IdempotencyBackstopRefuses", runbook: "backstop", exit_code: 0, output: "" }];
+const BACKSTOP_ALERTS: [AlertCase; 1] = [AlertCase { name: "IdempotencyBackstopRefuses", exit_code: 0, output: "" }];
 
 #[test]
 fn each_alert_has_a_test_case() {
     let rules = read("observability/alerts.yaml");
-    let field = |name: &'static str| {
-        rules
-            .lines()
-            .filter_map(move |line| line.trim().strip_prefix(name))
-    };
-    let runbooks = field("runbook_url: docs/runbooks/").map(|page| page.trim_end_matches(".md"));
-    let alerts: BTreeSet<(&str, &str)> = field("- alert: ").zip(runbooks).collect();
+    let alerts: BTreeSet<&str> = rules
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "))
+        .collect();
     let cases = [
         &REQUEST_ALERTS[..],
         &OUTAGE_ALERTS,
@@ -126,7 +122,7 @@ fn each_alert_has_a_test_case() {
         &capacity::ALERTS,
     ]
     .concat();
-    let tested: BTreeSet<_> = cases.iter().map(|case| (case.name, case.runbook)).collect();
+    let tested: BTreeSet<_> = cases.iter().map(|case| case.name).collect();
     assert_eq!(tested, alerts);
 }
 
@@ -149,10 +145,21 @@ fn fast_alert_rules(directory: &std::path::Path) -> std::path::PathBuf {
     path
 }
 
-/// The first block of shell commands in a runbook.
-fn first_command(runbook: &str) -> String {
-    let page = read(format!("docs/runbooks/{runbook}.md"));
-    page.split("```sh\n")
+/// The text under the alert's heading, on the page that its `runbook_url` names.
+fn runbook(alert: &str) -> String {
+    let rules = read("observability/alerts.yaml");
+    let (_, rule) = rules.split_once(&format!("- alert: {alert}\n")).unwrap();
+    let (_, url) = rule.split_once("runbook_url: ").unwrap();
+
+    let page = read(url.split_once('#').unwrap().0);
+    let (_, rest) = page.split_once(&format!("\n## {alert}\n")).unwrap();
+    rest.split("\n## ").next().unwrap().to_owned()
+}
+
+/// The first block of shell commands in an alert's runbook.
+fn first_command(alert: &str) -> String {
+    runbook(alert)
+        .split("```sh\n")
         .nth(1)
         .unwrap()
         .split("```")
@@ -167,9 +174,11 @@ fn path_with_command() -> String {
     format!("{}:{}", folder.display(), env!("PATH"))
 }
 
-/// Runs a runbook's first command and checks its exit code and output.
-fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, expected: &str) {
-    let command = first_command(runbook).replace("127.0.0.1:9901", &envoy.admin_addr().to_string());
+/// Runs the first command of an alert's runbook, and checks its exit code and output.
+fn run_first_command(alert: &str, envoy: &Envoy, redis: &Redis, code: i32, expected: &str) {
+    let command = first_command(alert)
+        .replace("127.0.0.1:9901", &envoy.admin_addr().to_string())
+        .replace("idempotency.yaml", "envoy.yaml");
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(envoy.configuration(), folder.path().join("envoy.yaml")).unwrap();
     let path = path_with_command();
@@ -183,7 +192,7 @@ fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, exp
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(
         output.status.code() == Some(code) && printed.contains(expected),
-        "{runbook}: {command}{expected:?} is not in\n{printed}"
+        "{alert}: {command}{expected:?} is not in\n{printed}"
     );
 }
 
@@ -367,7 +376,7 @@ async fn request_and_outage_alerts_fire_are_diagnosed_and_clear() {
 
     wait_until_fired(&prometheus, &REQUEST_ALERTS).await;
     for alert in REQUEST_ALERTS {
-        let affected = if alert.runbook == "body-not-readable" {
+        let affected = if alert.name == "IdempotencyBodyNotReadable" {
             &bodyless
         } else {
             &envoy
@@ -436,7 +445,7 @@ async fn take_over_a_running_payment(
         .unwrap()
         .to_owned();
     redis.blocking().end_lease(&record);
-    run_first_command("abandoned-records", envoy, redis, 0, "abandoned");
+    run_first_command("IdempotencyAbandonedRecords", envoy, redis, 0, "abandoned");
 
     running.push(start(&lost));
     barrier.wait_arrived(2, PATIENCE).await;
@@ -503,7 +512,7 @@ async fn exercise_outage(
     redis.restart().await;
     wait_until_cleared(prometheus, &OUTAGE_ALERTS, new_payment).await;
     assert_runs_once(envoy, service, "POST", "/pay").await;
-    run_first_command("store-unreachable", envoy, redis, 0, "RECORDS");
+    run_first_command("IdempotencyStoreUnreachable", envoy, redis, 0, "RECORDS");
 }
 
 #[tokio::test(flavor = "multi_thread")]

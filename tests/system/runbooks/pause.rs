@@ -3,17 +3,16 @@
 use std::process::Command;
 
 use serde_json::json;
-use testkit::files::{project, read};
+use testkit::files::project;
 use testkit::*;
 
 use super::{
-    AlertCase, assert_runs_once, pay, response_status, run_first_command, start_prometheus,
-    wait_until_cleared,
+    AlertCase, assert_runs_once, pay, response_status, run_first_command, runbook,
+    start_prometheus, wait_until_cleared,
 };
 
 pub const ALERT: AlertCase = AlertCase {
     name: "IdempotencyServiceStaysUnavailable",
-    runbook: "service-unavailable",
     exit_code: 0,
     output: "upstream.maintenance_mode.origin",
 };
@@ -40,7 +39,7 @@ async fn a_forgotten_pause_fires_until_the_runbook_ends_it() {
     run_script(&resume, &envoy);
 
     // `grep` finds no pause any more.
-    run_first_command(ALERT.runbook, &envoy, &redis, 1, "");
+    run_first_command(ALERT.name, &envoy, &redis, 1, "");
     wait_until_cleared(&prometheus, &[ALERT], async || {
         assert_runs_once(&envoy, &service, "POST", "/pay").await;
     })
@@ -64,8 +63,8 @@ async fn start_pausable_envoy(service: &FakeService) -> Envoy {
 
 /// Returns the runbook's command that ends a pause.
 fn resume_command() -> String {
-    let page = read(format!("docs/runbooks/{}.md", ALERT.runbook));
-    let mut lines = page.lines().map(str::trim);
+    let text = runbook(ALERT.name);
+    let mut lines = text.lines().map(str::trim);
     let command = lines.find(|line| line.starts_with("restart-service "));
 
     command.unwrap().to_owned()

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use testkit::alerts::{Scrape, Timeline};
 use testkit::cli::{Running, url};
-use testkit::files::read;
 use testkit::prometheus::{History, Prometheus};
 use testkit::scratch::Scratch;
 use testkit::{
@@ -13,11 +12,10 @@ use testkit::{
     new_payment, poll_until, process, retry_until,
 };
 
-use super::{AlertCase, fast_alert_rules, first_command};
+use super::{AlertCase, fast_alert_rules, first_command, runbook};
 
 pub const ALERT: AlertCase = AlertCase {
     name: "IdempotencyCommitsNotSynchronous",
-    runbook: "commits-not-synchronous",
     exit_code: 0,
     output: "idempotency_synchronous_commits{} 0",
 };
@@ -92,15 +90,15 @@ async fn a_restart_pages_nobody_and_a_lasting_outage_pages_after_a_single_paymen
 /// Runs the first command of the alert's runbook with this proxy's metrics.
 fn check_runbook(proxy: &Running) {
     let metrics = format!("{}/metrics", proxy.probes());
-    let command = first_command(ALERT.runbook).replace("127.0.0.1:9901/stats/prometheus", &metrics);
+    let command = first_command(ALERT.name).replace("127.0.0.1:9901/stats/prometheus", &metrics);
     let output = process::run(Command::new("sh").args(["-c", &command]));
     assert!(output.contains(ALERT.output), "{output}");
 }
 
 /// Runs the statements with which the alert's runbook makes commits synchronous again.
 fn follow_runbook(primary: &Postgres) {
-    let page = read(format!("docs/runbooks/{}.md", ALERT.runbook));
-    for line in page.lines().map(str::trim) {
+    let text = runbook(ALERT.name);
+    for line in text.lines().map(str::trim) {
         if line.starts_with("ALTER SYSTEM ") || line.starts_with("SELECT pg_reload_conf") {
             primary.sql(line);
         }

@@ -15,9 +15,9 @@ use super::{AlertCase, fast_alert_rules, first_command};
 
 #[rustfmt::skip]
 pub const ALERTS: [AlertCase; 3] = [
-    AlertCase { name: "IdempotencyRecordsStayOpen", runbook: "open-records", exit_code: 0, output: "caller=secret-caller-1" },
-    AlertCase { name: "IdempotencySettleWithoutStore", runbook: "open-records", exit_code: 3, output: "nothing accepts connections there" },
-    AlertCase { name: "IdempotencySettleAbsent", runbook: "open-records", exit_code: 0, output: "" },
+    AlertCase { name: "IdempotencyRecordsStayOpen", exit_code: 0, output: "caller=secret-caller-1" },
+    AlertCase { name: "IdempotencySettleWithoutStore", exit_code: 3, output: "nothing accepts connections there" },
+    AlertCase { name: "IdempotencySettleAbsent", exit_code: 0, output: "" },
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,7 +69,7 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_fixed() {
     // Waits for an alert, and runs its runbook's first command, without the word `idempotency`.
     let check_runbook = async |alert: AlertCase| {
         until_firing(&[alert.name]).await;
-        let command = first_command(alert.runbook);
+        let command = first_command(alert.name);
         run(&command
             .split_whitespace()
             .skip(1)
