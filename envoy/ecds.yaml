@@ -3,7 +3,7 @@
 #
 #   make build && envoy -c envoy/ecds.yaml      (from the project's root: the paths are relative)
 #
-# docs/reference/envoy.md describes how to change it. With a control plane that serves the resource, replace
+# docs/reference/run.md describes how to change it. With a control plane that serves the resource, replace
 # path_config_source with ads or api_config_source.
 #
 # The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.

@@ -5,7 +5,7 @@
 #   make build && sha256sum dist/idempotency.wasm
 #
 # Envoy fetches it at its start, before the listener opens. If that fails or the digest differs, Envoy refuses every request,
-# whether a rule covers it or not, unless failure_policy is FAIL_OPEN. docs/reference/envoy.md describes monitoring
+# whether a rule covers it or not, unless failure_policy is FAIL_OPEN. docs/reference/run.md describes monitoring
 # and recovery.
 #
 # The records are in this Envoy's memory (shared data). A restart forgets them, and retries then run again: envoy/redis.yaml keeps them.

@@ -289,7 +289,7 @@ choose_counted_clusters() {
         if has_line "$routes" "counted_cluster $cluster" && has_breaker_gauges "$listing" "$gauges" "$cluster"; then
             echo "$cluster"
         elif protects_other_clusters "$routes"; then
-            say "$admin can't count the payments of $cluster alone, so the payments of other clusters can prolong the pause. See docs/reference/restart.md"
+            say "$admin can't count the payments of $cluster alone, so the payments of other clusters can prolong the pause. See docs/reference/execution.md#the-restart-script"
         fi
     done
 }

@@ -80,7 +80,7 @@ const POINTERS: Items<Pointer> = Items {
 
 settings! {
     /// What makes two requests the same request, beside their method, path and query, see
-    /// [Which requests are the same?](guides/payments.md#which-requests-are-the-same)
+    /// [Which requests are the same?](reference/keys.md#fingerprints)
     FingerprintSettings: Any "an object with any of: authority, headers, body, previous" {
         authority: AuthorityPart = true;
         /// Request headers that count.

@@ -91,7 +91,7 @@ pub fn discovered_listeners(bootstrap: &File) -> Option<Finding> {
     let problem =
         "the listeners from LDS get no filter, so every retry that goes through them runs again";
     let remedy = "if any of these listeners receives requests that a rule covers, move them to static_resources and \
-        remove lds_config. If you can't move the listeners, see docs/reference/envoy.md#listeners-from-lds";
+        remove lds_config. If you can't move the listeners, see docs/reference/run.md#listeners-from-lds";
     let mut finding = Finding::needing_acceptance(Code::Bypassed, problem.into(), remedy.into());
     finding.span = source.span();
     Some(finding)

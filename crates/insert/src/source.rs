@@ -50,14 +50,14 @@ pub fn check_kind(file: &File, kind: &FileKind) -> Result<(), Error> {
         }
         FileKind::ConfigDump => {
             "use the file that this Envoy starts from. If Istio or Envoy Gateway configures this Envoy, use the Helm \
-             chart instead. See docs/deploy/choose.md"
+             chart instead. See docs/README.md#choose-a-set-up"
         }
         FileKind::Listeners => DYNAMIC_LISTENER_ADVICE,
         FileKind::Routes | FileKind::Clusters => {
             "use the file that Envoy starts from, which must contain the listener"
         }
         FileKind::MeshResource(_) => {
-            "with Istio or Envoy Gateway, use the Helm chart to add the filter. See docs/deploy/choose.md"
+            "with Istio or Envoy Gateway, use the Helm chart to add the filter. See docs/README.md#choose-a-set-up"
         }
         FileKind::Secret => {
             "if the Secret contains a bootstrap, decode that entry, save it as a file, and use that file instead"

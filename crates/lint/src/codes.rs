@@ -151,7 +151,7 @@ codes! {
         meaning: "With `--against` or `protect`: the settings for encryption have changed. If you \
             remove the setting `protect`, or change its hash key, retries of earlier requests get \
             422. If you remove or replace an encryption key in `protect.keys`, they get 409.",
-        remedy: "[Keep an old encryption key](deploy/encryption.md#change-the-key) until its \
+        remedy: "[Keep an old encryption key](reference/security.md#change-the-key) until its \
             records have expired. Before you remove the setting `protect` or change the hash key, \
             remove `seal_with`, and wait until the encrypted records have expired. Alternatively, \
             take [planned downtime](operate/upgrade.md#planned-downtime).",
@@ -334,7 +334,7 @@ codes! {
             or CORS.",
         remedy: "Put the filter behind authentication, authorization, the compressor and CORS. Put \
             it in front of the router, and in front of a rate limit that protects your service. \
-            With `protect` or `--into`, [move a rate limit](reference/envoy.md#limit-new-keys) as \
+            With `protect` or `--into`, [move a rate limit](reference/run.md#limit-new-keys) as \
             the finding says. A limit per caller may stay in front of the filter. In that case, \
             allow the finding.",
     }
@@ -532,7 +532,7 @@ codes! {
             that cluster.",
     }
     RedisFailover = "redis-failover" {
-        meaning: "`redis_proxy` lacks the [settings for a failover](reference/redis.md#failover-of-one-primary), so it \
+        meaning: "`redis_proxy` lacks the [settings for a failover](deploy/redis.md#failover-of-one-primary), so it \
             stays with the former primary.",
         remedy: "Set `max_buffer_size_before_flush: 128` and `buffer_flush_timeout: 60s` in its `settings`.",
     }
@@ -699,7 +699,7 @@ codes! {
             headers that it is allowed to send. `validate` doesn't check the resources of a mesh \
             or a `/config_dump`.",
         remedy: "List the header in `internal_only_headers` and let your authentication set it, or \
-            use [a token's claim](guides/payments.md#tell-callers-apart) as the scope. \
+            use [a token's claim](deploy/prepare.md#tell-callers-apart) as the scope. \
             `internal_only_headers` doesn't apply to requests from the addresses in \
             `internal_address_config`, such as a load balancer's. If you have that setting, remove \
             the header in `early_header_mutation_extensions`. Allow the finding if a proxy that no \
@@ -747,7 +747,7 @@ codes! {
             retries of those requests run again. Only the commands that connect to the store \
             report this.",
         remedy: "For PostgreSQL, [set `synchronous_standby_names`](deploy/sql.md#standbys). For \
-            Redis, [let the store service wait](reference/redis.md#replicas) with `--min-replicas`, \
+            Redis, [let the store service wait](deploy/redis.md#replicas) with `--min-replicas`, \
             and then allow the finding. You can also allow it if you never promote the replica.",
     }
     StoreServiceHttp2 = "store-service-http2" {

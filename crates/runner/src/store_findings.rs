@@ -13,11 +13,11 @@ use crate::error::Error;
 const REPLICA: &str = "Redis has a replica, but Envoy can't wait until a record has been replicated. After a failover, \
     the latest records may be missing, so retries of those payments can run again";
 const REPLICA_REMEDY: &str = "put the store service in front of Redis, as envoy.store_service does, and start it \
-    with --min-replicas (docs/reference/redis.md#replicas). Alternatively, use PostgreSQL with a synchronous standby, or never promote the replica";
+    with --min-replicas (docs/deploy/redis.md#replicas). Alternatively, use PostgreSQL with a synchronous standby, or never promote the replica";
 const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until each record has been \
     replicated, retries of the latest payments can run again after a failover";
 const REPLICA_BEHIND_SERVICE_REMEDY: &str = "make sure that you start `run` or `serve-store` with --min-replicas \
-    (docs/reference/redis.md#replicas). This command can't check that";
+    (docs/deploy/redis.md#replicas). This command can't check that";
 const HIDDEN_STANDBYS: &str = "PostgreSQL hides its standbys from this user, and its commits wait for none. If it has \
     a standby, a failover can lose records, and their keys run again";
 const HIDDEN_STANDBYS_REMEDY: &str =

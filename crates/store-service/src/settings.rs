@@ -23,7 +23,7 @@ pub struct Settings {
     pub limits: Limits,
 }
 
-/// The bounds, which docs/dev/flow-control.md lists.
+/// The bounds, which docs/dev/store-protocol.md#flow-control lists.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     pub connections: usize,

@@ -67,7 +67,7 @@ settings! {
         protect: ProtectSettings;
         /// Also sets outcome, rule, attempt, record, caller, trace and age of each request as
         /// filter states of their own, for [traces and an audit
-        /// trail](operate/monitor.md#metrics-by-rule-traces-and-audit-trail).
+        /// trail](reference/metrics.md#metrics-by-rule-traces-and-audit-trail).
         log_fields: bool = false;
         /// Whether the filter reads `filter_metadata.idempotency` of each route. If no route has
         /// it, `false` saves a call to Envoy for each unsafe request.

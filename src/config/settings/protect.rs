@@ -17,7 +17,7 @@ const SEAL_KEYS: Items<SealKey> = list(
 
 settings! {
     /// Encrypts the responses in the store, and computes fingerprints with a secret key, see
-    /// [Encrypt records](deploy/encryption.md). Each key is 64 hexadecimal digits in an environment
+    /// [Encrypt records](reference/security.md#encrypt-records). Each key is 64 hexadecimal digits in an environment
     /// variable of the VM (`vm_config.environment_variables`).
     ProtectSettings: Any "an object with keys and hash_key_env, such as {\"keys\": [{\"id\": \"2026-12\", \"env\": \"IDEM_KEY_2026_12\"}], \
          \"seal_with\": \"2026-12\", \"hash_key_env\": \"IDEM_HASH_KEY\"}" {

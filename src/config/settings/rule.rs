@@ -257,7 +257,7 @@ settings! {
         not_before: UnixTime;
         syntax: KeySyntax = "lenient";
         /// Where the key is, in place of `header`, see [the
-        /// guide](guides/payments.md#where-is-the-key). The first of these that the request has is
+        /// guide](reference/keys.md#keys). The first of these that the request has is
         /// the key. If it has several, they must be the same, except for a fallback: a later source
         /// with just some parts of an `all`.
         from: Vec<KeySource> [KEY_SOURCES];

@@ -145,7 +145,7 @@ settings! {
 
 settings! {
     /// `cluster` leads to an HTTP gateway in front of Redis, and not to the Redis listener, see
-    /// [HTTP gateways](reference/redis.md#http-gateways).
+    /// [HTTP gateways](deploy/redis.md#http-gateways).
     GatewaySettings: Any "an object such as {\"dialect\": \"webdis\"}" {
         dialect: Dialect = required;
         /// The host name in requests to the gateway.

@@ -135,7 +135,7 @@ impl Cause {
         } else if matches!(self, Self::OutOfMemory) {
             "out_of_memory: the store has no room"
         } else if matches!(self, Self::ReadOnly) {
-            "read_only: if this lasts, the address leads to a replica, or redis_proxy lacks max_buffer_size_before_flush: see docs/reference/redis.md"
+            "read_only: if this lasts, the address leads to a replica, or redis_proxy lacks max_buffer_size_before_flush: see docs/deploy/redis.md"
         } else {
             self.as_str()
         }

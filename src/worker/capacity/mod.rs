@@ -17,8 +17,8 @@ use crate::quota::fill::Fill;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The shipped alerts have the same threshold.
 const WARNING_PERCENT: u64 = 80;
-const STORE_RUNBOOK: &str = "docs/runbooks/store-filling.md";
-const MEMORY_RUNBOOK: &str = "docs/runbooks/execution-unavailable.md";
+const STORE_RUNBOOK: &str = "docs/runbooks/store-full.md";
+const MEMORY_RUNBOOK: &str = "docs/runbooks/slow-service.md#idempotencyexecutionmemoryfilling";
 
 #[derive(Default)]
 pub struct CapacityReport {

@@ -8,7 +8,7 @@ use crate::worker::error::SetupError;
 use crate::worker::host::PipeTarget;
 
 const LINK_IS_SILENT: &str = "nothing was answered on the stream to Redis: is Redis up, and does store.redis.cluster lead to the \
-    listener redis_proxy, as TCP and through its framing filter? See docs/reference/redis.md";
+    listener redis_proxy, as TCP and through its framing filter? See docs/deploy/redis.md";
 const LINK_STRAYS: &str = "a reply on the stream to Redis was not the expected one, so the filter closed the stream: does store.redis.cluster \
     lead to the listener redis_proxy, as TCP and through its framing filter?";
 

@@ -337,7 +337,7 @@ fn assert_border_keys_wait_little(
     service: &FakeService,
 ) {
     // A key that runs waits for two operations, its claim and its result, and a refused key for
-    // one. The factor 4 allows twice that. docs/dev/flow-control.md limits any wait to 8 timeouts.
+    // one. The factor 4 allows twice that. docs/dev/store-protocol.md#flow-control limits any wait to 8 timeouts.
     let (kinds, [border_median, _, longest]) = summary(of_border.iter());
     let timeout = parse_duration(Pace::CLUSTER.timeout).unwrap();
     assert!(

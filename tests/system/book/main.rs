@@ -1,6 +1,6 @@
 //! Runs the commands on the book's pages, and compares their output with what each page shows.
 //!
-//! Annotations ("marks") in a page turn its code blocks into test steps: see docs/dev/book.md.
+//! Annotations ("marks") in a page turn its code blocks into test steps: see docs/dev/testing.md#write-a-page.
 
 #![allow(
     clippy::disallowed_names,

@@ -107,7 +107,7 @@ impl Work {
         } else if self.executions > 0 {
             "drain again. If you stop Envoy now, the outcome of the running payments will be unknown. If \
              your service is in fact idle, the count is left over from a crash of the filter's VM, so \
-             follow docs/runbooks/vm-failed.md"
+             follow docs/runbooks/filter-failed.md"
         } else if self.requests > 0 {
             "drain again. If these requests are streams that never end, such as server-sent events, you can \
              stop Envoy instead. None of them has claimed an idempotency key"

@@ -1,5 +1,5 @@
 //! The counters of a verdict. Those that can make enforcing unsafe are listed in the table of
-//! docs/reference/shadow.md.
+//! docs/reference/checks.md#shadow.
 
 /// The evidence: requests that a rule in shadow mode has claimed in the store.
 pub const CLAIMED: &str = "shadow.executed";
@@ -24,7 +24,7 @@ pub const CRASHES: Counter = Counter {
     name: "wasm.*.vm_reload_* or panics",
     under_enforce: "the filter has crashed. Once you enforce, a crash makes the requests that are running \
         at that moment fail",
-    advice: "to find the cause, follow docs/runbooks/vm-failed.md",
+    advice: "to find the cause, follow docs/runbooks/filter-failed.md",
 };
 
 /// Its value is the projected fill in percent.
@@ -33,7 +33,7 @@ pub const CAPACITY: Counter = Counter {
     under_enforce: "if the observed traffic continues, it will need this percentage of the tightest limit \
         above. Once you enforce and that limit is reached, new requests are refused, or their retries get \
         409 instead of the stored response",
-    advice: "raise the limit that is too small, as docs/runbooks/store-filling.md describes. If the \
+    advice: "raise the limit that is too small, as docs/runbooks/store-full.md describes. If the \
         observed traffic is above your daily average, keep shadow mode running for a whole day and check \
         again, or pass --accept capacity",
 };
@@ -98,7 +98,7 @@ pub const OBJECTIONS: [Counter; 12] = [
             request. Once you enforce, such requests are refused with 422",
         advice: "fix the client, so that it uses a new key for each new request. If these requests are \
             really retries, make the filter ignore the part that differs, as \
-            docs/guides/payments.md#which-requests-are-the-same describes",
+            docs/reference/keys.md#fingerprints describes",
     },
     Counter {
         name: "shadow.failed_replies",
@@ -130,7 +130,7 @@ pub const OBJECTIONS: [Counter; 12] = [
             change between a request and its retry. Once you enforce, a retry with a changed scope counts \
             as a new request, and runs again",
         advice: "choose a scope that stays the same for each caller, as \
-            docs/guides/payments.md#tell-callers-apart describes",
+            docs/deploy/prepare.md#tell-callers-apart describes",
     },
     Counter {
         name: "bypassed.key_ignored",

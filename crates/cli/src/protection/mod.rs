@@ -134,7 +134,7 @@ fn no_section(settings: &ConfigFile) -> Failure {
         )
     } else {
         format!(
-            "{name} has no section `envoy`: add `envoy: {{ file: envoy.yaml, store: URL }}`, as in docs/reference/envoy.md"
+            "{name} has no section `envoy`: add `envoy: {{ file: envoy.yaml, store: URL }}`, as in docs/reference/run.md#the-section-envoy"
         )
     })
 }

@@ -15,7 +15,7 @@ remedies! {
     BY_HEADER = "let a filter in front of the idempotency filter put the value into a header, as \
         header_mutation and claim_to_headers of jwt_authn do, and use only that header";
     PIN_ROUTES = "remove it, or use a listener on an IP address whose routes `envoy-snippet --into` can pin \
-        (docs/reference/execution.md#a-listener-that-chooses-again)";
+        (docs/reference/execution.md#pinned-routes)";
     IN_ROUTE = "set this header in the route's response_headers_to_add instead";
     WITHOUT_ROUTER_CHOICE = "remove it. To keep a caller on one host, use a hash_policy by a header";
     REMOVE = "remove it";

@@ -31,7 +31,7 @@ pub fn for_envoy(output: &Path, extra: &[OsString]) -> Result<Vec<OsString>, Err
     if find(&["--restart-epoch"]).is_some() {
         return Err(Error::usage(
             "--restart-epoch after --: `run` makes no hot restarts. For those, start Envoy yourself, as in \
-             docs/reference/envoy.md#start-envoy-yourself",
+             docs/reference/run.md#start-envoy-yourself",
         ));
     }
 

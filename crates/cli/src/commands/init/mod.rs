@@ -271,7 +271,7 @@ fn missing_scope() -> Failure {
     Failure::usage(
         "`init` needs --scope, which tells the filter how to recognize the caller. Pass jwt:CLAIM, header:NAME, \
          cookie:NAME, authorization or shared. Clients must not be able to forge that value, or they can get another \
-         caller's responses. See docs/guides/payments.md#tell-callers-apart",
+         caller's responses. See docs/deploy/prepare.md#tell-callers-apart",
     )
 }
 

@@ -9,7 +9,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
 const WAIT_FOR_REPLICAS: &str = "set --min-replicas, or the chart's redis.minReplicas, to the number of \
-    replicas (docs/reference/redis.md#replicas)";
+    replicas (docs/deploy/redis.md#replicas)";
 const HOW_TO_ACCEPT: &str = "Follow the advice above. If you are sure that a finding does no harm in your case, \
     pass --allow CODE, or add the code in brackets to the chart's allowWarnings";
 

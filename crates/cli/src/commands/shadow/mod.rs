@@ -38,7 +38,7 @@ const UNKNOWN: &str = "unknown";
 /// If you specify no URL, the command also checks that the running Envoy uses the same store and
 /// scopes as the configuration in this folder.
 ///
-/// Some problems don't show in the counters. They are listed in docs/reference/shadow.md.
+/// Some problems don't show in the counters. They are listed in docs/reference/checks.md#shadow.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency shadow http://127.0.0.1:9901")]
 pub struct Args {

@@ -67,7 +67,7 @@ fn rate_limit_advice(position: FilterPosition<'_>, limit: HttpFilter<'_>) -> Str
              `protect`, add that name to envoy.vouch_for). The idempotency filter is then inserted in \
              front of the rate limit. Requests that the filter sends to your service itself (detached \
              requests) pass a copy of the rate limit, so a local rate limit can let twice as many \
-             requests through (docs/reference/envoy.md#limit-new-keys)",
+             requests through (docs/reference/run.md#limit-new-keys)",
             limit.name().unwrap_or(limit.kind())
         )
     } else {
