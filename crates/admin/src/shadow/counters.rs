@@ -1,4 +1,4 @@
-//! The counters of a verdict. Those that can make enforcing unsafe are listed in the table of
+//! The counters of a verdict. Those that can make enforcing unsafe are listed in
 //! docs/reference/checks.md#shadow.
 
 /// The evidence: requests that a rule in shadow mode has claimed in the store.
