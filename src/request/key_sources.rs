@@ -434,7 +434,7 @@ fn describe_part(part: &KeyPart, text: &mut String) {
     let (kind, name) = match part {
         KeyPart::Header(name) => ("the header ", name.as_str()),
         KeyPart::Query(name) => ("the query parameter ", name.as_str()),
-        KeyPart::Body(pointer) => ("in the body ", pointer.as_str()),
+        KeyPart::Body(pointer) => ("the body field ", pointer.as_str()),
         KeyPart::Protobuf(number) => {
             digits = number.to_string();
             ("the protobuf field ", digits.as_str())

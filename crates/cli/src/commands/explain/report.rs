@@ -125,14 +125,8 @@ impl Explanation {
     }
 }
 
-/// The filter calls a key's place "in the body /id", which doesn't fit after "in", "from" or "send".
-fn name_body_fields(text: &str) -> String {
-    text.replace("in the body /", "the body field /")
-}
-
 fn write_key(out: &mut String, key: &Key) {
     let Key { header, syntax, .. } = key;
-    let header = name_body_fields(header);
 
     let text = if let Some(error) = &key.error {
         format!("{ERROR}{error}{ERROR:#} ({header})")
@@ -187,7 +181,7 @@ fn write_verdict(out: &mut String, verdict: &Verdict) {
             write_field(out, "verdict", &summary);
         }
         Verdict::Refused { reply } => {
-            let detail = name_body_fields(reply.detail.as_deref().unwrap_or_default());
+            let detail = reply.detail.as_deref().unwrap_or_default();
             let summary = format!("{ERROR}refused{ERROR:#}: {reply}; {detail}");
             write_field(out, "verdict", &summary);
             if let Some(body) = &reply.body {
