@@ -113,7 +113,9 @@ impl Eviction {
                 Some("set maxmemory-policy noeviction, on a Redis that holds nothing else")
             }
             Self::Keeps => None,
-            Self::Unknown => Some("check that maxmemory-policy is noeviction"),
+            Self::Unknown => Some(
+                "give the Redis user the permission +info. If you can't, check yourself that maxmemory-policy is noeviction",
+            ),
         }
     }
 }

@@ -145,6 +145,21 @@ async fn a_note_that_cannot_be_read_refuses_no_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_redis_whose_user_lacks_info_starts_after_the_refusals_advice() {
+    let redis = Redis::start_with(&["--appendonly", "yes"]).await;
+    redis.ask(&["ACL", "SETUSER", "default", "-info"]).await;
+    let gateway = Gateway::new().await;
+    let flags = format!("{BY_ACCOUNT} --store redis://{}", redis.addr());
+
+    let said = gateway.refusal(&flags).await;
+    assert!(said.contains("+info"), "{said}");
+
+    redis.ask(&["ACL", "SETUSER", "default", "+info"]).await;
+    let running = gateway.start(&flags).await;
+    assert!(running.ask(&payment("first")).await.ran());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_can_lose_records_is_refused_at_every_start_until_accepted() {
     let forgetful = "--appendonly no --maxmemory 1gb --maxmemory-policy volatile-lru";
     let redis = Redis::start_with(&Vec::from_iter(forgetful.split(' '))).await;
