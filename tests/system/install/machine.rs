@@ -78,7 +78,7 @@ impl Machine {
                 "--upstream",
                 &format!("http://{upstream}"),
                 "--scope",
-                "header:x-account-id",
+                "authorization",
             ])
             .args([
                 "--listen",
@@ -89,28 +89,41 @@ impl Machine {
         command
     }
 
-    /// Asserts that the service behind `program run` executes a request and its retry once.
+    /// Asserts that the service behind `program run` executes a request once, although it is retried
+    /// before and after a restart.
     pub async fn assert_protects(&self, program: impl AsRef<OsStr>, envoy_path: Option<PathBuf>) {
         let service = FakeService::start().await;
-        let mut command = self.run(program, service.addr());
-        command.envs(envoy_path.map(|path| ("ENVOY_PATH", path)));
-        let mut running = Running::spawn(command).await;
-
+        let start = async || {
+            let mut command = self.run(&program, service.addr());
+            command.envs(envoy_path.as_ref().map(|path| ("ENVOY_PATH", path)));
+            Running::spawn(command).await
+        };
         let (key, request) = new_payment("/payments");
+        let request = request.header("authorization", "Bearer ann");
         let send = async || {
             send_once(self.listen.addr(), Protocol::Http1, &request)
                 .await
                 .unwrap()
         };
-        let (first, retry) = (send().await, send().await);
-        assert!(
-            first.ran() && retry.replays(&first),
-            "{first:?}, then {retry:?}"
-        );
-        assert_eq!(service.executions_of(&key), 1);
 
-        // It stops cleanly, and leaves nothing in the working folder.
+        let running = start().await;
+        let (first, retry) = (send().await, send().await);
+        self.assert_stops_cleanly(running).await;
+
+        let running = start().await;
+        let after_restart = send().await;
+        self.assert_stops_cleanly(running).await;
+
+        assert_eq!(service.executions_of(&key), 1);
+        assert!(
+            first.ran() && retry.replays(&first) && after_restart.replays(&first),
+            "{first:?}, then {retry:?}, then {after_restart:?}"
+        );
+    }
+
+    async fn assert_stops_cleanly(&self, mut running: Running) {
         running.process.terminate();
+
         assert_eq!(running.exit_code().await, Some(0));
         assert_eq!(
             fs::read_dir(self.path("empty")).unwrap().count(),
