@@ -141,6 +141,10 @@ OTHER_TESTS := doc-test validate validate-native story on-precompiled on-unchang
 doc-test: build-tests
 	$(CARGO_TEST) --quiet --doc
 
+# Otherwise Python may compile a sample service's framework again at each start.
+on-precompiled: export PYTHONPYCACHEPREFIX := $(CURDIR)/target/pycache
+on-precompiled: export PYTHONDONTWRITEBYTECODE :=
+
 .PHONY: on-precompiled
 on-precompiled: setup setup-prometheus build-test-hooks build-tests
 	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) $(NEXTEST) --profile precompiled -E '($(NOT_FIRST)) & not ($(ON_UNCHANGED_ENVOY) | $(LONGEST))'
