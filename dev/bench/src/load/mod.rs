@@ -37,6 +37,29 @@ impl Setting {
     };
 }
 
+/// How long a turn lasts.
+#[derive(Debug, Clone, Copy)]
+pub enum Length {
+    Time(Duration),
+    /// Each connection sends this many requests, each as soon as it has the last response.
+    Requests(usize),
+}
+
+impl From<Duration> for Length {
+    fn from(time: Duration) -> Self {
+        Self::Time(time)
+    }
+}
+
+impl Length {
+    fn is_over(self, start: Instant, sent: usize) -> bool {
+        match self {
+            Self::Time(time) => start.elapsed() >= time,
+            Self::Requests(count) => sent >= count,
+        }
+    }
+}
+
 /// Which keys a load uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keys {
@@ -113,18 +136,19 @@ pub async fn connect(port: u16, protocol: Protocol, count: u32) -> Vec<Client> {
     clients
 }
 
-/// Runs the clients in a closed loop for `time`, and waits for their last responses.
+/// Runs the clients in a closed loop, and waits for their last responses.
 pub async fn shoot(
     clients: &mut Vec<Client>,
-    time: Duration,
+    length: impl Into<Length>,
     request: impl Fn() -> Request + Clone + Send + 'static,
 ) -> Fallible<Vec<Shot>> {
+    let length = length.into();
     let mut tasks = Vec::new();
     for mut client in clients.drain(..) {
         let request = request.clone();
         tasks.push(RUNTIME.spawn(async move {
-            let (end, mut shots) = (Instant::now() + time, Vec::new());
-            while Instant::now() < end {
+            let (begun, mut shots) = (Instant::now(), Vec::new());
+            while !length.is_over(begun, shots.len()) {
                 let (request, start) = (request(), Instant::now());
                 let status = client.send(&request).await.ok().map(|answer| answer.status);
                 shots.push(Shot {
@@ -212,8 +236,8 @@ impl Subject {
     }
 
     /// Runs the load without a pause.
-    pub fn run(&self, setting: Setting, time: Duration) -> Fallible<()> {
-        Load::connect(self, setting).run(time)
+    pub fn run(&self, setting: Setting, length: impl Into<Length>) -> Fallible<()> {
+        Load::connect(self, setting).run(length)
     }
 }
 
@@ -247,7 +271,7 @@ impl<'a> Load<'a> {
     }
 
     /// Runs one turn, and checks how often the service ran.
-    pub fn run(&mut self, time: Duration) -> Fallible<()> {
+    pub fn run(&mut self, length: impl Into<Length>) -> Fallible<()> {
         static SENT: AtomicU64 = AtomicU64::new(0);
         let Subject {
             name,
@@ -272,9 +296,9 @@ impl<'a> Load<'a> {
         };
 
         let executed_before = counter.read()?;
-        let shots = self.meter.measure(|| match self.rate {
-            Some(rate) => paced::shoot(&mut self.clients, time, rate, next),
-            None => wait(shoot(&mut self.clients, time, next)),
+        let shots = self.meter.measure(|| match (self.rate, length.into()) {
+            (Some(rate), Length::Time(time)) => paced::shoot(&mut self.clients, time, rate, next),
+            (_, length) => wait(shoot(&mut self.clients, length, next)),
         })?;
         let (sent, executed) = (shots.len() as u64, counter.read()? - executed_before);
 
