@@ -8,12 +8,15 @@ use serde_json::{Value, json};
 use testkit::{RedisServer, Wasm};
 
 use crate::envoy::{Around, Proxy, Variant, embedded, on_redis, plugin};
-use crate::load::Setting;
+use crate::load::{Length, Load, Setting};
 use crate::turns::{median, round};
 use crate::{Bench, Fallible, upstream, wait};
 
 const RECORDS: u64 = 20_000;
 const STARTS: u32 = 5;
+/// The kernel spreads connections at random. With this many, each of five workers gets some.
+const WARMING_CONNECTIONS: u32 = 64;
+const WARMING: Length = Length::Requests(50);
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let redis = RedisServer::without_aof();
@@ -71,18 +74,25 @@ struct Grown {
     allocated: u64,
 }
 
-/// Measures memory once every worker is warm.
+/// Measures memory once every worker is warm. Any number of workers gets the same connections and
+/// requests, so that their buffers and records cancel out.
 fn idle(around: Around, variant: &Variant, workers: u32) -> Fallible<Memory> {
-    let envoy = Proxy::start(workers, around, std::slice::from_ref(variant));
+    let proxy = Proxy::start(workers, around, std::slice::from_ref(variant));
     let setting = Setting {
         workers,
-        connections: 8 * workers,
+        connections: WARMING_CONNECTIONS,
         ..Setting::USUAL
     };
-    envoy
-        .subject(variant)
-        .run(setting, Duration::from_secs(1))?;
-    memory(&envoy)
+    let subject = proxy.subject(variant);
+    let mut load = Load::connect(&subject, setting);
+    load.run(WARMING)?;
+    wait(proxy.envoy.settled());
+
+    let warm = wait(proxy.envoy.workers_that_served_at(variant.name));
+    if warm != usize::try_from(workers)? {
+        return Err(format!("only {warm} of {workers} workers got a connection").into());
+    }
+    memory(&proxy)
 }
 
 fn memory(envoy: &Proxy) -> Fallible<Memory> {

@@ -80,7 +80,11 @@ impl Envoy {
 
     /// How many workers have had a connection of the main listener.
     pub async fn workers_that_served(&self) -> usize {
-        let stats = self.stats(&format!("listener.{MAIN}.worker_")).await;
+        self.workers_that_served_at(MAIN).await
+    }
+
+    pub async fn workers_that_served_at(&self, listener: &str) -> usize {
+        let stats = self.stats(&format!("listener.{listener}.worker_")).await;
         stats
             .iter()
             .filter(|(name, count)| name.ends_with(".downstream_cx_total") && **count > 0)
