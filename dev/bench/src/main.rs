@@ -33,11 +33,13 @@ mod upstream;
 
 use std::error::Error as StdError;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use testkit::files::project;
 use turns::Effort;
 
 type Error = Box<dyn StdError + Send + Sync>;
@@ -130,6 +132,11 @@ fn run() -> Fallible<()> {
 /// An environment variable that is set and not empty.
 fn text(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
+}
+
+/// The build of the CLI to measure.
+fn new_command() -> PathBuf {
+    text("NEW_COMMAND").map_or_else(|| project("dist/idempotency"), PathBuf::from)
 }
 
 /// The number in an environment variable, or `default`.

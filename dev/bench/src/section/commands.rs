@@ -2,15 +2,14 @@
 //! large input has `TIMES` times the parts of the small one.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use testkit::files::project;
 
 use crate::turns::{median, round};
-use crate::{Bench, Fallible, number, text};
+use crate::{Bench, Fallible, new_command, number};
 
 /// A round takes most of a minute.
 const MAX_ROUNDS: u32 = 3;
@@ -56,7 +55,7 @@ const SHAPES: [Shape; 8] = [
 ];
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
-    let program = text("NEW_COMMAND").map_or_else(|| project("dist/idempotency"), PathBuf::from);
+    let program = new_command();
     let program = program.canonicalize()?;
     let times = usize::try_from(number("TIMES", 10)?)?;
     let mut result = json!({});

@@ -30,6 +30,7 @@ type Measure = fn(&Bench) -> Fallible<Value>;
 /// These sections run only if `SECTIONS` names them.
 pub const ON_REQUEST: &[(&str, Measure)] = &[
     ("capacity", capacity::measure),
+    ("instructions", run::instructions::measure),
     ("training", training::measure),
 ];
 

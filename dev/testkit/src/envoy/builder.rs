@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -43,6 +44,7 @@ impl Envoy {
 
 /// The options of an Envoy. Methods about a filter or listener mean the main ones.
 pub struct Builder {
+    pub(super) program: Option<PathBuf>,
     pub(super) workers: usize,
     pub(super) main: ListenerSpec,
     pub(super) listeners: Vec<ListenerSpec>,
@@ -63,6 +65,7 @@ pub struct Builder {
 impl Builder {
     fn new() -> Builder {
         Builder {
+            program: None,
             workers: 2,
             main: ListenerSpec::new(MAIN, Some(FilterSpec::new(FILTER, default_plugin()))),
             listeners: vec![],
@@ -79,6 +82,12 @@ impl Builder {
             ports: [0, 0],
             is_native: native::is_asked_for(0),
         }
+    }
+
+    /// Starts this program in place of the usual binary.
+    pub fn program(mut self, program: &Path) -> Builder {
+        self.program = Some(program.to_owned());
+        self
     }
 
     pub fn workers(mut self, workers: usize) -> Builder {

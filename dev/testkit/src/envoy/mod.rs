@@ -132,7 +132,7 @@ impl Envoy {
         // A restart must not read the previous admin address.
         let _ = std::fs::remove_file(&admin_file);
 
-        let mut command = Command::new(binary());
+        let mut command = Command::new(self.options.program.clone().unwrap_or_else(binary));
         command
             // The shipped files use paths relative to the repository.
             .current_dir(repository())

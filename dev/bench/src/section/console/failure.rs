@@ -57,7 +57,7 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
         hints::append(&stock.servers.primaries(), &stock.failed_keys());
     }
 
-    let mut commands = vec![("", super::program())];
+    let mut commands = vec![("", crate::new_command())];
     commands.extend(text("OLD_COMMAND").map(|old| ("old_", PathBuf::from(old))));
 
     let mut stores = json!({});

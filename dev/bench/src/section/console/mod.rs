@@ -7,7 +7,6 @@ mod share;
 mod stock;
 mod tab;
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::OnceLock;
 use std::thread::{self, ScopedJoinHandle};
@@ -16,7 +15,6 @@ use std::time::{Duration, Instant};
 use idempotency::config::RecordFormat;
 use serde_json::{Value, json};
 
-use testkit::envoy::config::repository;
 use testkit::operator::Operator;
 use testkit::process::peak_resident_bytes;
 use testkit::record::PREFIX;
@@ -25,7 +23,7 @@ use testkit::{Console, unique_key};
 use self::stock::{Servers, Stock};
 use self::tab::Tab;
 use crate::turns::round;
-use crate::{Bench, Fallible, number, text, wait};
+use crate::{Bench, Fallible, new_command, number, wait};
 
 /// How long the other surveys are watched after the search for a record ID, to which they give way.
 const AFTERWARDS: Duration = Duration::from_secs(15);
@@ -71,32 +69,27 @@ pub fn measure(_: &Bench) -> Fallible<Value> {
     let mut stores = json!({});
     for ((name, stock), figures) in stocks.iter().zip(figures) {
         stores[name] = figures.map_err(|error| format!("{name}: {error}"))?;
-        for (figure, value) in commands::blocked_payments(&program(), stock)? {
+        for (figure, value) in commands::blocked_payments(&new_command(), stock)? {
             stores[name][figure] = value;
         }
     }
     print(&stores);
 
-    let list_memory = commands::memory(&program(), &stocks[0].1)?;
+    let list_memory = commands::memory(&new_command(), &stocks[0].1)?;
     drop(stocks);
     Ok(json!({
         "records": records,
         "window_seconds": share::WINDOW,
         "stores": stores,
         "list_memory": list_memory,
-        "growth": commands::growth(&program(), records / 20)?,
+        "growth": commands::growth(&new_command(), records / 20)?,
     }))
-}
-
-/// The command to measure.
-fn program() -> PathBuf {
-    text("NEW_COMMAND").map_or_else(|| repository().join("dist/idempotency"), PathBuf::from)
 }
 
 /// Starts a console, and uses it.
 fn visit(stock: &Stock) -> Fallible<Value> {
     let primaries = stock.servers.primaries();
-    let mut command = Command::new(program());
+    let mut command = Command::new(new_command());
     command.arg("console").args(stock.servers.options());
     let console = Console::start(command);
     let operator = wait(Operator::sign_in(console.url()));

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use testkit::envoy::binary;
 use testkit::files::read;
 use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
@@ -31,14 +32,15 @@ pub struct ShopEnvoy {
 
 impl ShopEnvoy {
     pub fn plain(bench: &Bench) -> Self {
-        Self::start(bench, PLAIN, &own_file())
+        Self::start(bench, PLAIN, &own_file(), &binary())
     }
 
-    /// Runs the file and the module of `command`, with a rule that has this `execution`.
+    /// Runs the file and the module of `command` in `envoy`, with a rule that has this `execution`.
     pub fn protected(
         bench: &Bench,
         name: &str,
         command: &Path,
+        envoy: &Path,
         execution: &str,
         redis: &RedisServer,
     ) -> Fallible<Self> {
@@ -57,7 +59,7 @@ impl ShopEnvoy {
                 .arg("--module")
                 .arg(&module),
         )?;
-        Ok(Self::start(bench, name, &bootstrap))
+        Ok(Self::start(bench, name, &bootstrap, envoy))
     }
 
     /// Checks that payments are stored and have this `execution`. Others would look cheap.
@@ -71,10 +73,11 @@ impl ShopEnvoy {
         Ok(())
     }
 
-    fn start(bench: &Bench, name: &str, bootstrap: &str) -> Self {
+    fn start(bench: &Bench, name: &str, bootstrap: &str, program: &Path) -> Self {
         let mut bootstrap = parse_yaml(bootstrap);
         move_cluster(&mut bootstrap, "shop", bench.upstream);
-        let envoy = wait(Envoy::shipped(bootstrap).native(false).workers(1).start());
+        let builder = Envoy::shipped(bootstrap).program(program);
+        let envoy = wait(builder.native(false).workers(1).start());
 
         let payments = Subject {
             name: name.to_owned(),

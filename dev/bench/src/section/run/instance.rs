@@ -38,8 +38,19 @@ impl Instance {
         store: &[&str],
         server: Option<u32>,
     ) -> Fallible<Self> {
+        Self::start_command(bench, name, Command::new(binary), rule, store, server)
+    }
+
+    /// Like [`Self::start`], for a command that needs its own environment.
+    pub fn start_command(
+        bench: &Bench,
+        name: &str,
+        mut command: Command,
+        rule: &Rule,
+        store: &[&str],
+        server: Option<u32>,
+    ) -> Fallible<Self> {
         let (port, log) = (Port::new(), Scratch::new());
-        let mut command = Command::new(binary);
         command.args(["run", "--upstream", &format!("http://{}", bench.upstream)]);
         match rule {
             Rule::Default => command.args(["--scope", "header:x-account-id"]),

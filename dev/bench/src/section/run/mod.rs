@@ -2,9 +2,11 @@
 
 pub mod builds;
 mod by_hand;
+mod counted;
 mod database;
 mod inserted;
 mod instance;
+pub mod instructions;
 pub mod release;
 mod served;
 mod spent;

@@ -2,23 +2,25 @@
 //! also that of another build, and of both under `run`.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::{Value, json};
 use testkit::RedisServer;
-use testkit::files::project;
+use testkit::envoy::binary;
+use testkit::process::run;
 
 use super::inserted::ShopEnvoy;
 use super::instance::{Instance, Rule};
 use crate::load::{Keys, Setting, Subject};
 use crate::turns::take_turns;
-use crate::{Bench, Fallible, text};
+use crate::{Bench, Fallible, new_command, text};
 
 /// In the shop's own file, it has the route of the payments.
 const UNCOVERED: &str = "/catalog";
 
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let old = text("OLD_COMMAND").map(PathBuf::from);
-    let new = text("NEW_COMMAND").map_or_else(|| project("dist/idempotency"), PathBuf::from);
+    let new = new_command();
 
     let mut result = json!({ "into": after_into(bench, old.as_deref(), &new)? });
     if let Some(old) = old {
@@ -39,7 +41,7 @@ fn after_into(bench: &Bench, old: Option<&Path>, new: &Path) -> Fallible<Value> 
     for execution in ["detached", "inline"] {
         for (prefix, command) in &builds {
             let name = format!("{prefix}{execution}");
-            let shop = ShopEnvoy::protected(bench, &name, command, execution, &redis)?;
+            let shop = ShopEnvoy::protected(bench, &name, command, &binary(), execution, &redis)?;
 
             payments.push(Subject {
                 servers: vec![("redis", redis.pid())],
@@ -82,18 +84,17 @@ fn after_into(bench: &Bench, old: Option<&Path>, new: &Path) -> Fallible<Value> 
 }
 
 fn under_run(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
-    let instances = [
-        Instance::start(bench, "old", old, &Rule::Default, &[], None)?,
-        // The old release has this store without a flag.
+    let start = |name, command| {
         Instance::start(
             bench,
-            "new",
-            new,
+            name,
+            command,
             &Rule::Default,
-            &["--store", "embedded"],
+            embedded_store(command),
             None,
-        )?,
-    ];
+        )
+    };
+    let instances = [start("old", old)?, start("new", new)?];
     // The command's own time doesn't count, because `make compat` builds a release without
     // optimization.
     let payments = instances.each_ref().map(|instance| Subject {
@@ -117,8 +118,18 @@ fn under_run(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
     Ok(json!({ "payments": paid, "after_payments": after }))
 }
 
+/// The flags that give `command` the embedded store. It is the default of 0.11.0, which would take
+/// `embedded` for the name of an SQLite file.
+pub(super) fn embedded_store(command: &Path) -> &'static [&'static str] {
+    if run(Command::new(command).arg("--version")).contains(" 0.11.") {
+        &[]
+    } else {
+        &["--store", "embedded"]
+    }
+}
+
 /// Requests without a key to the proxy of `payments`.
-fn uncovered(payments: &Subject, method: &'static str) -> Subject {
+pub(super) fn uncovered(payments: &Subject, method: &'static str) -> Subject {
     let suffix = method.to_lowercase();
 
     Subject {
