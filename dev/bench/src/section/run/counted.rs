@@ -21,6 +21,7 @@ const REQUESTS: u32 = 500;
 const SLOW_REQUESTS: u32 = 30;
 /// It is short enough for the filter to keep ticking at its busy rate.
 const SLOW_PAUSE: Duration = Duration::from_millis(100);
+const MAIN_THREAD: &str = "1";
 
 /// A folder with a script that starts Envoy under callgrind, and with the dumps of one Envoy.
 pub struct Callgrind(Scratch);
@@ -85,11 +86,16 @@ impl Callgrind {
 
         // Only the connection's worker counts. The other threads flush logs and statistics, by
         // timers that are too irregular to subtract.
-        let busiest = fast.threads.iter().max_by(|a, b| a.1.total_cmp(b.1));
+        let others = fast.threads.iter().filter(|(id, _)| *id != MAIN_THREAD);
+        let busiest = others.max_by(|a, b| a.1.total_cmp(b.1));
         let (worker, in_fast) = busiest.ok_or("callgrind wrote no dump")?;
         let in_slow = slow.threads[worker];
 
         let scale = fast.seconds / slow.seconds;
+        // The closer the two paces are, the more the subtraction magnifies any noise.
+        if scale * slow.requests > fast.requests / 2.0 {
+            return Err(format!("{}: the machine is too busy for a count", subject.name).into());
+        }
         Ok((in_fast - scale * in_slow) / (fast.requests - scale * slow.requests))
     }
 
