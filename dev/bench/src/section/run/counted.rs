@@ -17,7 +17,9 @@ use crate::Fallible;
 use crate::load::{Length, Load, Setting, Subject, send};
 
 const WARM_UP: usize = 100;
-const REQUESTS: u32 = 500;
+const REQUESTS: u32 = 300;
+/// Meanwhile the result is stored. Otherwise its write may share a round trip with the next claim.
+const PAUSE: Duration = Duration::from_millis(10);
 const SLOW_REQUESTS: u32 = 30;
 /// It is short enough for the filter to keep ticking at its busy rate.
 const SLOW_PAUSE: Duration = Duration::from_millis(100);
@@ -81,7 +83,7 @@ impl Callgrind {
         let mut load = Load::connect(subject, setting);
         load.run(Length::Requests(WARM_UP))?;
 
-        let fast = self.count(pid, &mut load, REQUESTS, Duration::ZERO)?;
+        let fast = self.count(pid, &mut load, REQUESTS, PAUSE)?;
         let slow = self.count(pid, &mut load, SLOW_REQUESTS, SLOW_PAUSE)?;
 
         // Only the connection's worker counts. The other threads flush logs and statistics, by
