@@ -24,6 +24,8 @@ HELD_CONNECTIONS = 20
 WITH_SLOW = [*QUICK * 2, {"delay": 3}]
 STORE = "deployment/idempotency-store"
 WITH_GRPC = "--set filter.defaults.grpc=protect"
+# The guides' values that replace a default of the chart, each with its indented lines.
+OPTIONAL_VALUES = r"(?m)^(detached:|routeTable:|filter:|module:\n  url:).*\n([ -].*\n)*"
 
 
 class Cases(Losses, Restarts):
@@ -85,6 +87,39 @@ class Cases(Losses, Restarts):
         expect([(answer["status"], answer["runs"]) for answer in failed] == [(503, 1)] * 4, f"{case}, a payment that fails: {failed}")
         self.report(case, "with retries on the route, 4 that fail ran 1")
 
+    def check_default_values(self, retrying_route, settle=lambda: None):
+        """`retrying_route` is a context in which the route retries a 500 twice. Afterwards the release has the guide's values again."""
+        guide_values = (self.shell.folder / "values.yaml").read_text()
+        self.shell.write("values.yaml", re.sub(OPTIONAL_VALUES, "", guide_values))
+        self.run(self.upgrade())
+        settle()
+        self.run("helm test idempotency --logs")
+        until("payments run inline", lambda: all(self.after_a_timeout()["status"] == 424 for _ in range(4)))
+
+        with retrying_route:
+            until("the route retries", lambda: all(self.send("/uncovered?status=500")["runs"] == 3 for _ in range(8)))
+            # This renders as a first install, which must accept the route.
+            self.run('helm template idempotency "$CHART" -f values.yaml --dry-run=server')
+            for _ in range(8):
+                self.check_failed_payment("with the default values")
+        self.await_no_retries()
+        self.report("the chart's default values, and a route that retries", "8 x 500 and then 424, ran 1; uncovered requests ran 3")
+
+        self.shell.write("values.yaml", guide_values)
+        self.run(self.upgrade())
+        settle()
+
+    def check_failed_payment(self, case):
+        key = uuid.uuid4().hex
+        answers = [self.send("/payments?status=500", key=key) for _ in range(2)]
+        expect([(it["status"], it["runs"]) for it in answers] == [(500, 1), (424, 1)], f"a failed handler {case}: {answers}")
+
+    @contextlib.contextmanager
+    def applied(self, manifests):
+        self.shell.apply(manifests)
+        yield
+        self.run("kubectl delete -f -", manifests)
+
     def check_detached(self, url, where, **more):
         answers = [self.after_a_timeout(url, **more) for _ in range(3)]
         expect([(answer["status"], answer["runs"]) for answer in answers] == [(201, 1)] * 3, f"{where} must be detached: {answers}")
@@ -93,9 +128,7 @@ class Cases(Losses, Restarts):
     def check_the_table(self):
         large = self.after_a_timeout(body=json.dumps({"note": "x" * 100_000}))
         expect((large["status"], large["runs"]) == (201, 1), f"a client that timed out: {large}")
-        key = uuid.uuid4().hex
-        answers = [self.send("/payments?status=500", key=key) for _ in range(2)]
-        expect([(it["status"], it["runs"]) for it in answers] == [(500, 1), (424, 1)], f"a failed handler: {answers}")
+        self.check_failed_payment("with the guide's values")
         with self.load("clients that time out get one execution", [{"delay": 1.5, "leaves": True}]):
             pass
 

@@ -95,9 +95,8 @@ class EnvoyGateway(Operations, Shadow):
         self.check_store()
         self.check_module_change()
         self.check_grpc_and_named_routes()
-        # Back to the guide's values. A pod that the removal's restart stops during its start would hang for its whole grace period.
-        self.run(self.upgrade())
-        self.settle(self.proxies(), SYSTEM)
+        # A pod that the removal's restart stops during its start would hang for its whole grace period, so the proxies must settle.
+        self.check_default_values(self.applied(RETRY_ON_5XX), lambda: self.settle(self.proxies(), SYSTEM))
         self.check_removal(self.guide("restart"))
         self.check_update_in_two_steps()
         self.check_backstop_without_patches()

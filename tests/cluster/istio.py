@@ -1,5 +1,6 @@
 """The cases under Istio: in sidecars, on a gateway, and on a Gateway of the Gateway API."""
 
+import contextlib
 import json
 import re
 import uuid
@@ -36,6 +37,7 @@ spec:
     patch: { operation: MERGE, value: { route: { retry_policy: { retry_on: 5xx, num_retries: 2 } } } }
 """
 ROUTE_RETRIES = '[ { "op": "add", "path": "/spec/rules/0/retry", "value": { "attempts": 2, "codes": [ 500, 503 ] } } ]'
+NO_ROUTE_RETRIES = '[ { "op": "remove", "path": "/spec/rules/0/retry" } ]'
 UNDECLARED_PORT = """
 apiVersion: v1
 kind: Service
@@ -186,6 +188,7 @@ class Sidecar(Istio):
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc("http://payments:8082")
         self.check_module_change(WITH_GRPC)
+        self.check_default_values(self.applied(INBOUND_RETRIES))
         self.remove()
         self.check_update_with_old_pods("sidecar-values", ["sidecar-pods"])
 
@@ -306,6 +309,7 @@ class Gateway(Istio):
         self.run(self.upgrade())
         until("requests are detached again", lambda: all(self.after_a_timeout()["status"] == 201 for _ in range(3)))
         self.check_module_change()
+        self.check_default_values(self.retrying_route())
         self.remove()
         self.check_update_with_old_pods("values", ["pods", "gateway-names"])
 
@@ -320,6 +324,12 @@ class Gateway(Istio):
 
         self.set_retries(retryOn="connect-failure,refused-stream")
         self.await_no_retries()
+
+    @contextlib.contextmanager
+    def retrying_route(self):
+        self.set_retries(retryOn="5xx")
+        yield
+        self.set_retries(retryOn="connect-failure,refused-stream")
 
     def check_tables(self):
         """One release for HTTP and for two hosts with HTTPS, of which another team routes the second."""
@@ -382,13 +392,23 @@ class GatewayApi(Istio):
         self.check_detached("http://shop-istio", "HTTP, beside HTTPS")
         self.check_sidecars_behind()
         self.check_failed_job()
-        self.run("kubectl patch httproute payments --type json --patch-file /dev/stdin", ROUTE_RETRIES)
-        self.check_later_retry("the route gets a retry", has_try_timeout=False)
-        self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
-        self.check_losses()
-        self.check_rollout()
+        with self.retrying_route():
+            self.check_later_retry("the route gets a retry", has_try_timeout=False)
+            self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
+            self.check_losses()
+            self.check_rollout()
+        self.check_default_values(self.retrying_route())
         self.remove()
         self.check_update_with_old_pods("values", ["pods", "gateway-names"])
+
+    def patch_route(self, patch):
+        self.run("kubectl patch httproute payments --type json --patch-file /dev/stdin", patch)
+
+    @contextlib.contextmanager
+    def retrying_route(self):
+        self.patch_route(ROUTE_RETRIES)
+        yield
+        self.patch_route(NO_ROUTE_RETRIES)
 
     def check_sidecars_behind(self):
         """The service gets sidecars, and a release with the guide's values for them, on the gateway's Redis."""

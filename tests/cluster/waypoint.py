@@ -103,6 +103,7 @@ class Waypoint(Istio):
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc("http://payments:8082")
         self.check_refusal(f"WasmPlugin {self.namespace}/audit", manifests=LATER_PLUGIN)
+        self.check_default_values(self.applied(RETRYING))
         self.remove()
         self.check_update_with_old_pods("waypoint-values", ["pods", "waypoint-names"])
 
