@@ -216,8 +216,8 @@ class Cases(Losses, Restarts):
         expect(set(statuses) <= {201, 503}, f"after the uninstall: {statuses}")
         return statuses == [201] * 10
 
-    def check_update(self, values, upgrade, settle=lambda: None, before_rollback=lambda: None):
-        """Installs 0.11.0 with its `values`, calls `upgrade`, and rolls back. No payment may be lost."""
+    def check_update(self, values, upgrade, roll_back_module, settle=lambda: None):
+        """Installs 0.11.0 with its `values`, calls `upgrade`, and rolls back the module and then the store. No payment may be lost."""
         self.shell.write("values.yaml", values)
         released = f"--set registry={self.settings.registry}/released"
         self.run(f"helm install idempotency {self.settings.released_chart} -f values.yaml {released} --set enabled=false --wait")
@@ -239,7 +239,7 @@ class Cases(Losses, Restarts):
         self.run("helm test idempotency --logs")
         still_replays()
         with self.load("a rollback to 0.11.0", WITH_SLOW, after=50):
-            before_rollback()
+            roll_back_module()
             self.run("helm rollback idempotency 2 --wait")
             settle()
         still_replays()

@@ -297,7 +297,10 @@ class EnvoyGateway(Operations, Shadow):
             self.run(self.upgrade(f"--set module.repository=released/envoy-idempotency,module.digest={self.settings.released_module}"))
             self.run(self.upgrade())
 
-        self.check_update(self.enforcing_values("values", RELEASED) + self.registry_values(), upgrade, settle)
+        def roll_back_module():
+            self.run("helm rollback idempotency 3 --wait")
+
+        self.check_update(self.enforcing_values("values", RELEASED) + self.registry_values(), upgrade, roll_back_module, settle)
 
     def check_backstop_without_patches(self):
         with self.controller_with(self.controller_settings().replace("enableEnvoyPatchPolicy: true", "enableEnvoyPatchPolicy: false")):

@@ -143,7 +143,7 @@ class Istio(Stale):
             replace_pods(new_pods)
 
         replace_pods(old_pods)
-        self.check_update(self.enforcing_values(values, RELEASED), upgrade, before_rollback=lambda: replace_pods(old_pods))
+        self.check_update(self.enforcing_values(values, RELEASED), upgrade, lambda: replace_pods(old_pods))
 
     def check_log(self, answer):
         request_id = json.loads(answer["body"])["headers"]["x-request-id"]
