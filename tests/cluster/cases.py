@@ -11,7 +11,7 @@ import urllib.request
 import uuid
 
 from losses import Losses
-from namespace import MALFORMED_KEY, QUICK
+from namespace import CHART_PAGE, MALFORMED_KEY, QUICK
 from restarts import Restarts
 from shell import expect, until
 
@@ -178,11 +178,13 @@ class Cases(Losses, Restarts):
         expect([self.send(**request)["status"] for _ in range(2)] == [500, 424], "the failed payment gave no 424")
         find, resolve, console = (self.guide(name, "operate/resolve.md") for name in ["find", "resolve", "console"])
         expect(self.run(find.replace("ORD-42", request["key"])).split()[0] == self.run(find).split()[0], "the key and the order name other records")
+        listed = self.run(self.guide("list", CHART_PAGE).replace("POD", STORE))
+        expect("ORD-42" in listed, f"the list lacks the order: {listed}")
         self.check_console(console)
         self.run(find + resolve)
         answer = self.send(**request)
         expect((answer["status"], answer["body"], answer["runs"]) == (201, '{"id": "pay-1"}', 1), f"after resolve: {answer}")
-        self.report("a 424 is found and resolved", "found by key, by order and in the console; resolved; ran 1")
+        self.report("a 424 is found and resolved", "found by key, by order, in the list and in the console; resolved; ran 1")
 
     def check_console(self, script):
         with socket.create_server(("127.0.0.1", 0)) as free:
