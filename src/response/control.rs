@@ -1,7 +1,6 @@
 //! Parses the control header, an RFC 9651 dictionary in which the service says what becomes of its
 //! record.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use sfv::visitor::{DictionaryVisitor, EntryVisitor, Ignored, InnerListVisitor, ItemVisitor};
@@ -112,35 +111,32 @@ impl<'a> Member<'a> {
 
 impl<'a> DictionaryVisitor<'a> for Members<'a> {
     type Out = Self;
-    type Error = Infallible;
 
-    fn entry(&mut self, key: &'a KeyRef) -> Result<impl EntryVisitor<'a>, Infallible> {
-        Ok(match key.as_str() {
+    fn entry(&mut self, key: &'a KeyRef) -> impl EntryVisitor<'a> {
+        match key.as_str() {
             "outcome" => Some(&mut self.outcome),
             "response" => Some(&mut self.response),
             "ttl" => Some(&mut self.ttl),
             _ => None,
-        })
+        }
     }
 
-    fn finish(self) -> Result<Self, Infallible> {
-        Ok(self)
+    fn finish(self) -> Self {
+        self
     }
 }
 
 impl<'a> EntryVisitor<'a> for &mut Member<'a> {
-    type Error = Infallible;
-
-    fn item(self) -> Result<impl ItemVisitor<'a>, Infallible> {
-        Ok(move |value: BareItemFromInput<'a>| {
+    fn item(self) -> impl ItemVisitor<'a> {
+        move |value: BareItemFromInput<'a>| {
             *self = Member::Item(value);
-            Ok::<_, Infallible>(Ignored)
-        })
+            Ignored
+        }
     }
 
-    fn inner_list(self) -> Result<impl InnerListVisitor<'a>, Infallible> {
+    fn inner_list(self) -> impl InnerListVisitor<'a> {
         *self = Member::InnerList;
-        Ok(Ignored)
+        Ignored
     }
 }
 

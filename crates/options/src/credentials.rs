@@ -68,7 +68,7 @@ fn read_public_key(chain: &Path) -> Result<Option<PublicKey>, FileError> {
         .and_then(|der| x509_cert::Certificate::from_der(der).ok());
     let Some(first) = first else { return Ok(None) };
 
-    let public = first.tbs_certificate.subject_public_key_info;
+    let public = first.tbs_certificate().subject_public_key_info().clone();
     if !is_for_envoy(&public) {
         let why = "Envoy needs a key of RSA with at least 2,048 bits, or of P-256, P-384 or P-521";
         return Err(FileError::new(chain, why));

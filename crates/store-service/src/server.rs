@@ -31,7 +31,6 @@ const DISMISSAL_PAUSE: Duration = Duration::from_secs(1);
 ///
 /// It expects a runtime with one thread. The futures are boxed so that the service is compiled in
 /// this crate, which `cargo install` optimizes, and not in the command.
-#[must_use]
 pub fn serve<'a>(
     listener: TcpListener,
     admin: Option<TcpListener>,

@@ -146,7 +146,7 @@ impl Case {
 /// console's audit lines.
 pub async fn trickle(envoy: Proxy, console: Console) {
     let (mut printed, mut running) = (0, VecDeque::new());
-    for round in 0_u32.. {
+    for round in 0..=u32::MAX {
         if round.is_multiple_of(10) {
             // The oldest has been answered by now.
             running.truncate(3);

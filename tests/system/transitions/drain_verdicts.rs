@@ -121,7 +121,7 @@ async fn a_worker_that_pays_through_an_open_listener_is_reported() {
 
     let worker = async {
         shop.wait_closed().await;
-        for number in 1.. {
+        for number in 1..=usize::MAX {
             shop.assert_runs_once("own-calls").await;
             if number == PAYMENTS_WHILE_HELD {
                 drop(idle.take());

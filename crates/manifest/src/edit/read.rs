@@ -228,7 +228,8 @@ impl Reader<'_> {
             // The parser reports an absent value at the next token, which may be lines later.
             offsets.value.start = self.cursor;
         } else {
-            self.cursor = self.end_of_scalar(style, span);
+            let up_to_end = self.text.get(..span.end).unwrap_or_default();
+            self.cursor = up_to_end.trim_end().len();
         }
 
         let is_word = is_plain && tag.is_none() && is_word(text);
@@ -255,20 +256,6 @@ impl Reader<'_> {
             variable,
         };
         self.add(Content::Scalar(spelling), offsets, line);
-    }
-
-    /// Returns the offset behind the scalar that the parser reports at `span`.
-    fn end_of_scalar(&self, style: ScalarStyle, span: Range<usize>) -> usize {
-        match style {
-            ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted => {
-                let quote = next_token(self.text, span.start);
-                quote + quoted_length(self.rest(quote))
-            }
-            ScalarStyle::Plain | ScalarStyle::Literal | ScalarStyle::Folded => {
-                let up_to_end = self.text.get(..span.end).unwrap_or_default();
-                up_to_end.trim_end().len()
-            }
-        }
     }
 
     /// Spells a scalar in JSON, with the type that Envoy gives it.
@@ -354,27 +341,6 @@ fn find_token(text: &str, mut offset: usize, test: impl Fn(char) -> bool) -> usi
 /// Returns the offset of the next character that is not whitespace, a comment, an anchor or a tag.
 fn next_token(text: &str, offset: usize) -> usize {
     find_token(text, offset, |_| true)
-}
-
-/// Measures the quoted scalar that `text` starts with, in bytes and with its quotes. The parser's
-/// own span also covers a comment that follows.
-fn quoted_length(text: &str) -> usize {
-    let mut characters = text.char_indices().peekable();
-    let quote = characters.next().map(|(_, quote)| quote);
-
-    while let Some((offset, character)) = characters.next() {
-        let is_escape = match quote {
-            Some('"') => character == '\\',
-            _ => character == '\'' && characters.peek().is_some_and(|(_, next)| *next == '\''),
-        };
-        if is_escape {
-            characters.next();
-        } else if Some(character) == quote {
-            return offset + 1;
-        }
-    }
-
-    text.len()
 }
 
 /// Spells a scalar that another program replaces, such as `${NAME}` or `!ENV NAME`.

@@ -392,7 +392,7 @@ fn next_bytes(patterns: &[Pattern<'_>], cursors: &[Cursor], path: &[u8]) -> Vec<
         ALPHABET.to_vec()
     } else {
         let first_new = first_unexpected_byte(&bytes);
-        first_new.into_iter().chain([b'/']).collect()
+        first_new.into_iter().chain(*b"/").collect()
     };
 
     // Services read `//` as `/`, so it leads to no other rule.

@@ -63,7 +63,7 @@ impl Automaton {
             }
 
             // A rule also reads `%20` as a space.
-            for byte in path_bytes().chain([b' ']) {
+            for byte in path_bytes().chain(*b" ") {
                 let next_excluded = excluded.map(|(automaton, state)| automaton.next(state, byte));
                 let next = (self.next(state, byte), next_excluded);
                 if seen.insert(next) {

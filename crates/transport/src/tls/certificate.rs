@@ -15,16 +15,16 @@ impl Certificate {
     pub fn parse(der: &CertificateDer<'_>) -> Result<Self, Error> {
         let parsed =
             x509_cert::Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
-        Ok(Self(parsed.tbs_certificate))
+        Ok(Self(parsed.tbs_certificate().clone()))
     }
 
     pub fn is_self_issued(&self) -> bool {
-        self.0.issuer == self.0.subject
+        self.0.issuer() == self.0.subject()
     }
 
     pub fn check_time(&self, now: UnixTime) -> Result<(), Error> {
         let now = now.as_secs();
-        let validity = self.0.validity;
+        let validity = self.0.validity();
 
         if now < validity.not_before.to_unix_duration().as_secs() {
             return Err(CertificateError::NotValidYet.into());
@@ -37,7 +37,7 @@ impl Certificate {
 
     /// Fails if the certificate lists its purposes, and that of a server is not among them.
     pub fn check_purpose(&self) -> Result<(), Error> {
-        match self.0.get::<ExtendedKeyUsage>() {
+        match self.0.get_extension::<ExtendedKeyUsage>() {
             Ok(None) => Ok(()),
             Ok(Some((_, purposes))) if purposes.0.contains(&ID_KP_SERVER_AUTH) => Ok(()),
             Ok(Some(_)) | Err(_) => Err(CertificateError::InvalidPurpose.into()),
@@ -46,11 +46,11 @@ impl Certificate {
 
     /// Returns the subject's common name. As in curl, it counts only without alternative names.
     fn common_name(&self) -> Option<&[u8]> {
-        if !matches!(self.0.get::<SubjectAltName>(), Ok(None)) {
+        if !matches!(self.0.get_extension::<SubjectAltName>(), Ok(None)) {
             return None;
         }
 
-        let mut attributes = self.0.subject.0.iter().flat_map(|part| part.0.iter());
+        let mut attributes = self.0.subject().iter();
         let attribute = attributes.find(|attribute| attribute.oid == COMMON_NAME)?;
         Some(attribute.value.value())
     }
@@ -79,7 +79,7 @@ impl Certificate {
     pub fn public_key(&self) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
         Ok(self
             .0
-            .subject_public_key_info
+            .subject_public_key_info()
             .to_der()
             .map_err(|_| CertificateError::BadEncoding)?
             .into())

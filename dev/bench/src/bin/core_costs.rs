@@ -111,7 +111,7 @@ impl Core {
         let mut key = [0; 32];
         // SplitMix64 spreads keys like a hash, but cheaply.
         let mut state = u64::from(number);
-        for bytes in key.chunks_exact_mut(8) {
+        for bytes in key.as_chunks_mut::<8>().0 {
             state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mut mixed = state;
             mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -350,8 +350,7 @@ impl<'a> Reader<'a> {
 
         let mut rest = position.paths;
         while rest != 0 {
-            // Take the lowest bit that is set.
-            let bit = rest & rest.wrapping_neg();
+            let bit = rest.isolate_lowest_one();
             rest ^= bit;
 
             let at = bit.trailing_zeros() as usize;

@@ -169,7 +169,7 @@ async fn retry_across(
     let first = before.pay(case.running, &payment).await;
     assert_eq!((first, runs()), (200, 1), "{}", case.edit.name);
 
-    payment.tls = Some(&servers.tls).filter(|_| case.edit.has_tls());
+    payment.tls = case.edit.has_tls().then_some(&servers.tls);
     let retry = after.pay(index, &payment).await;
 
     if runs() > 1 {

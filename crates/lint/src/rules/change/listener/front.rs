@@ -46,8 +46,8 @@ impl<'m> Front<'m> {
             let route_settings = RouteSettings::new(effects.filter, config, tables);
             let verifier = Verifier::new(
                 effects.filter,
-                Some(config).filter(|_| !covers_any_path),
-                Some(&route_settings).filter(|_| !tables.is_empty()),
+                (!covers_any_path).then_some(config),
+                (!tables.is_empty()).then_some(&route_settings),
             );
 
             filters.push(FrontFilter {
