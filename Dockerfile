@@ -7,8 +7,8 @@
 # A version of Envoy that is based on Ubuntu, so not a distroless one. The default is the version in .envoy-version.
 ARG ENVOY_IMAGE=envoyproxy/envoy:v1.40.2
 
-# Debian 11 has glibc 2.31, and Envoy's image has 2.35. A command from a newer Debian might not start there.
-FROM rust:1.95-slim-bullseye AS build
+# Envoy's image has glibc 2.35. Built on Debian 12, the command needs no newer one, but from a later Debian it might.
+FROM rust:1.100-slim-bookworm AS build
 RUN rustup target add wasm32-wasip1
 WORKDIR /source
 COPY . .

@@ -39,7 +39,7 @@ services:
       postgres: { condition: service_healthy }
 
   payments:
-    image: python:3.13-slim
+    image: python:3.15-slim
     command: [ python3, -u, /srv/service.py, "0.0.0.0:3000" ]
     # The service has no handler for SIGTERM, so it would ignore that signal as the container's first process.
     init: true

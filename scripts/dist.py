@@ -6,7 +6,7 @@
     scripts/dist.py licence 'MIT OR Apache-2.0'      exit status 0 if the release may carry it
     scripts/dist.py check-licences      exit status 0 if it may carry all its crates
 
-Needs Python 3.9 and cargo, and micromamba to install cargo-deny for the last two.
+Needs Python 3.15 and cargo, and micromamba to install cargo-deny for the last two.
 The same inputs give the same bytes: no time, user or path goes in.
 """
 

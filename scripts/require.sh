@@ -19,8 +19,6 @@ declare -A packages=(
     [debugfs]=e2fsprogs
     [find]=findutils
     [ip]=iproute2
-    [javac]=default-jdk-headless
-    [node]=nodejs
     [pip]=python3-pip
     [postgres]=postgresql
     [qemu-aarch64-static]=qemu-user-static
@@ -35,8 +33,11 @@ declare -A sources=(
     [cargo]='Rust, from https://rustup.rs'
     [docker]='from https://docs.docker.com/engine/install/'
     [helm]='in the folder that "scripts/tool.sh kubernetes" prints'
+    [javac]='Java 25, from https://adoptium.net'
     [kubectl]='in the folder that "scripts/tool.sh kubernetes" prints'
     [micromamba]='from https://mamba.readthedocs.io'
+    [node]='Node.js 26, from https://nodejs.org'
+    [npm]='a part of Node.js 26, from https://nodejs.org'
     [rustup]='from https://rustup.rs'
 )
 

@@ -9,7 +9,7 @@ platform=$(uname -sm)
     fail "this project is built and tested on Linux x86-64; this machine is $platform"
 
 command -v cargo >/dev/null 2>&1 && command -v rustc >/dev/null 2>&1 ||
-    fail "no Rust found; install Rust 1.95 or newer: https://rustup.rs"
+    fail "no Rust found; install Rust 1.100 or newer: https://rustup.rs"
 wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 found=$(rustc --version | sed -n 's/^rustc \([0-9]*\.[0-9]*\).*/\1/p')
 [ "$(printf '%s\n' "$wanted" "$found" | sort -V | head -n 1)" = "$wanted" ] ||

@@ -28,8 +28,9 @@ jobs:
           # The test builds the images of the newest release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # This job has no container, and the runner's own Rust and Helm change with its image.
-      - uses: dtolnay/rust-toolchain@1.95.0
+      # This job has no container, and the runner's own Rust, Python and Helm change with its image.
+      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: actions/setup-python@v6
       - uses: azure/setup-helm@v5
         with:
           version: v4.2.0

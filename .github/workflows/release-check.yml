@@ -12,7 +12,7 @@ jobs:
   part:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Docker's defaults forbid debootstrap, setarch and unshare. --init reaps the orphans of the processes that tests kill.
       options: --privileged --init --shm-size 1g
     # `e2e-matrix` takes half an hour for each version of Envoy.
@@ -28,11 +28,7 @@ jobs:
           fetch-depth: 0
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # It installs cargo-deny and cargo-nextest.
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/tools
       - run: make release-check PARTS='${{ matrix.parts }}'
 
   # This job has no container, because it uses the runner's Docker engine. It builds the image from the official base images.
@@ -47,4 +43,5 @@ jobs:
       DOCKER_HOST: unix:///var/run/docker.sock
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
       - run: make containers-test

@@ -11,7 +11,7 @@ permissions:
 jobs:
   release:
     runs-on: ubuntu-24.04
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
@@ -20,11 +20,7 @@ jobs:
           persist-credentials: false
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # `dist` installs cargo-deny with it.
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/tools
       - run: make dist RUNBOOKS="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/runbooks"
       - run: make publish TAG="$GITHUB_REF_NAME" REGISTRY="ghcr.io/$GITHUB_REPOSITORY"
         env:

@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # As root on Debian, make installs the programs that are missing.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Docker's defaults forbid unshare. --init reaps the orphans of the processes that tests kill.
       options: --privileged --init --shm-size 1g
     timeout-minutes: 120
@@ -29,10 +29,7 @@ jobs:
       - uses: actions/checkout@v5
       # In a container, the checkout belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/tools
       # It keeps the compiled dependencies, and drops the project's own crates.
       - uses: Swatinem/rust-cache@v2
         with:
@@ -57,5 +54,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/tools
       - run: make run ONCE=1
       - run: make test

@@ -19,7 +19,7 @@ from waypoint import Waypoint
 
 TARGETS = {"sidecar": Sidecar, "gateway": Gateway, "gateway-api": GatewayApi, "waypoint": Waypoint, "envoy-gateway": EnvoyGateway}
 WITH_RESTARTS = ["gateway", "envoy-gateway"]
-IMAGES = {"NODE_IMAGE": "node:22-alpine", "REDIS_IMAGE": "redis:7-alpine", "POSTGRES_IMAGE": "postgres:17-alpine"}
+IMAGES = {"NODE_IMAGE": "node:26-alpine", "REDIS_IMAGE": "redis:7-alpine", "POSTGRES_IMAGE": "postgres:17-alpine"}
 
 
 def required(name):

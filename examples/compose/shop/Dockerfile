@@ -1,4 +1,4 @@
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY shop.py /srv/shop.py
 # With a list, no shell stands between Docker's SIGTERM and the service.
 CMD ["python3", "-u", "/srv/shop.py"]
