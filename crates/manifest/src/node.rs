@@ -70,7 +70,7 @@ impl Node {
         document.shift_lines(self.lines_before_text(), self.last_line);
     }
 
-    /// Counts the lines before this string in the file. The parser reports the string's first
+    /// Counts the lines before this string in the file. `value_line` is the string's first
     /// non-blank line, so its leading blank lines are subtracted.
     pub fn lines_before_text(&self) -> usize {
         let blank = self.text().map_or(0, |text| {

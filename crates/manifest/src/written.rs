@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
+use saphyr_parser::{Event, Parser, ScalarStyle, Span, Tag};
 
 use crate::limits::{self, Extent, Limit};
 use crate::syntax::Error;
@@ -84,11 +84,24 @@ pub fn parse_yaml(text: &str, depth: usize, used: &mut Extent) -> Result<Vec<Wri
         limits::check_separators(separators_ahead.replace(0))
             .map_err(|limit| Error::over_limit(limit, line))?;
         let (event, span) = event?;
-        line = span.start.line();
+        line = first_line(&event, span);
         tree.on_event(event, line, span.end.line().max(line))?;
     }
 
     Ok(tree.documents)
+}
+
+/// The line where an event's value begins. A block scalar's text begins below its `|` or `>`.
+pub fn first_line(event: &Event<'_>, span: Span) -> usize {
+    let lines_below = if let Event::Scalar(text, ScalarStyle::Literal | ScalarStyle::Folded, ..) =
+        event
+        && let Some(blank_lines) = text.find(|c| c != '\n')
+    {
+        blank_lines + 1
+    } else {
+        0
+    };
+    span.start.line() + lines_below
 }
 
 /// Indents the closing brackets that stand in the column of their name, which Envoy and kubectl

@@ -52,9 +52,10 @@ fn parse_documents(text: &str, is_json: bool) -> Result<Vec<Part>, Error> {
     let offset = |index: usize| offsets.get(index).copied().unwrap_or(text.len());
     for event in Parser::new_from_iter(text.chars()) {
         let (event, span) = event?;
+        let line = written::first_line(&event, span);
         reader.on_event(
             event,
-            span.start.line(),
+            line,
             offset(span.start.index())..offset(span.end.index()),
         )?;
     }
