@@ -8,7 +8,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 use testkit::cli::Running;
-use testkit::process::run;
+use testkit::process::{STATE_HOME, run};
 use testkit::{FakeService, Port, Protocol, new_payment, send_once};
 
 pub struct Machine {
@@ -67,6 +67,8 @@ impl Machine {
             .current_dir(self.path("empty"))
             .env_clear()
             .env("HOME", self.path("home"))
+            // Otherwise the testkit gives each start a new state folder.
+            .env(STATE_HOME, "")
             .env("PATH", self.path("bin"))
             .env(
                 // The password and the token are there to show that no message repeats them.
