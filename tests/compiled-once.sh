@@ -12,7 +12,7 @@ shift
 units() {
     local arguments
     read -ra arguments <<<"$common $1"
-    cargo test --quiet --no-run --message-format json "${arguments[@]}" | grep -oE '/deps/[^"./]+' | cut -d/ -f3 | sort -u
+    cargo test --quiet --no-run --message-format json "${arguments[@]}" | grep -oE '/build/[^"/]+/[0-9a-f]{16}/' | cut -d/ -f3,4 | sort -u
 }
 
 all=$(units '--lib --test *')

@@ -173,8 +173,14 @@ pub fn report_of(version: &str, file: &str) -> String {
         "--extern=idempotency={}",
         built_file(version, "libidempotency.rlib").display()
     ));
-    let dependencies = project("target/released/build/debug/deps");
-    testkit::process::run(rustc.arg(format!("-Ldependency={}", dependencies.display())));
+    // Cargo keeps each build of each package in a folder of its own.
+    let entries = |folder: &Path| folder.read_dir().unwrap().map(|it| it.unwrap().path());
+    for package in entries(&project("target/released/build/debug/build")) {
+        for unit in entries(&package) {
+            rustc.arg(format!("-Ldependency={}", unit.join("out").display()));
+        }
+    }
+    testkit::process::run(&mut rustc);
 
     testkit::process::run(&mut Command::new(folder.path().join("main")))
 }

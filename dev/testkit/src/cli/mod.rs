@@ -48,12 +48,7 @@ impl Cli {
     /// The binary. Cargo builds it only for the tests of `crates/cli`.
     pub fn path() -> &'static str {
         static PATH: LazyLock<String> = LazyLock::new(|| {
-            env::var("CARGO_BIN_EXE_idempotency").unwrap_or_else(|_| {
-                // A test program that runs without Cargo is in `deps/`, which is beside the binary.
-                let test = env::current_exe().unwrap();
-                let binary = test.parent().unwrap().with_file_name("idempotency");
-                binary.display().to_string()
-            })
+            env::var("CARGO_BIN_EXE_idempotency").expect("Cargo names the binary")
         });
         &PATH
     }
