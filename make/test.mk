@@ -26,8 +26,8 @@ WITH_PRECOMPILED := $(call with_precompiled)
 WITH_PRECOMPILED_HOOKS := $(call with_precompiled,"$(IDEMPOTENCY_TEST_WASM)")
 RELEASED_MODULE := $(CURDIR)/target/released/0.11.0/idempotency.wasm
 WITH_PRECOMPILED_RELEASE := $(call with_precompiled,"$(RELEASED_MODULE)")
-# Tests that wait for processes leave cores idle, so one more of them runs at a time.
-export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc 2>/dev/null || echo 1) + 1)))
+# Tests that wait for processes leave cores idle, so two of them run for each core.
+export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc 2>/dev/null || echo 1) * 2)))
 
 # The end-to-end tests that need one of the two builds.
 SKIP_WASM_ONLY := --skip wasm_only::

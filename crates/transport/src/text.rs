@@ -16,8 +16,12 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     let (text, _, is_malformed) = UTF_8.decode(bytes);
 
     // UTF-16 without a mark is valid UTF-8 with zeros, and a YAML parser takes a zero for the end.
-    let is_invalid = |c| c == '\0' || (is_malformed && c == char::REPLACEMENT_CHARACTER);
-    match text.split_once(is_invalid) {
+    let around_invalid = if is_malformed {
+        text.split_once(['\0', char::REPLACEMENT_CHARACTER])
+    } else {
+        text.split_once('\0')
+    };
+    match around_invalid {
         Some((before, _)) => Err(NotText {
             line: before.matches('\n').count() + 1,
         }),

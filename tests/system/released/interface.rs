@@ -62,10 +62,20 @@ fn keys_and_fingerprints(build: Build, cases: &[String]) -> Facts {
     facts
 }
 
+/// Today's facts are the same for each release, and cost a start of the command for each case.
+fn observer_of(cases: &[String]) -> impl AsyncFn(Build) -> Facts {
+    let today = keys_and_fingerprints(Build::Today, cases);
+
+    async move |build| match build {
+        Build::Today => today.clone(),
+        Build::Released(_) => keys_and_fingerprints(build, cases),
+    }
+}
+
 #[tokio::test]
 async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
     let cases = request_cases("requests.txt");
-    let observe = async |build| keys_and_fingerprints(build, &cases);
+    let observe = observer_of(&cases);
 
     // Version 0.1.0 accepts only some of the cases, but at least 40.
     assert!(assert_kept("0.1.0", "requests", &observe).await >= 2 * 40);
@@ -80,7 +90,7 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
 #[tokio::test]
 async fn keys_with_spaces_and_large_objects_are_stored_as_by_the_releases() {
     let cases = request_cases("unusual-requests.txt");
-    let observe = async |build| keys_and_fingerprints(build, &cases);
+    let observe = observer_of(&cases);
 
     for version in &VERSIONS[2..] {
         assert_eq!(

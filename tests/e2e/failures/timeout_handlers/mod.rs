@@ -23,7 +23,10 @@ async fn the_timeout_handler_of_go_charges_once() {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("shop");
     let mut build = Command::new(installed("go").await);
-    build.args(["build", "-o"]).arg(&program);
+    // Go first compiles its standard library, which is faster without optimization.
+    build
+        .args(["build", "-gcflags=all=-N -l -dwarf=false", "-o"])
+        .arg(&program);
     process::run(build.arg(repository().join(FOLDER).join("shop.go")));
 
     let shop = Shop::start(Command::new(program)).await;
