@@ -61,8 +61,6 @@ fn held_until(end: bool) -> u32 {
 #[unsafe(no_mangle)]
 extern "C" fn proxy_abi_version_0_2_1() {}
 #[unsafe(no_mangle)]
-extern "C" fn _initialize() {}
-#[unsafe(no_mangle)]
 extern "C" fn proxy_on_memory_allocate(_size: usize) -> usize {
     // SAFETY: a VM has one thread.
     unsafe {
