@@ -9,7 +9,7 @@ use crate::http::retry_guard::{CLAIMED_STATE, GUARDED_MARK, MAX_RETRIES_HEADER};
 pub(super) fn is_guarded(attributes: &dyn Attributes) -> bool {
     attributes
         .attribute(&GUARDED_MARK)
-        .is_some_and(|value| value == b"true")
+        .is_some_and(|value| value.is_empty())
 }
 
 impl StepContext<'_> {

@@ -16,8 +16,11 @@ pub const ATTEMPTS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "atte
 /// Replaces `response.code_details` where those of the last attempt would mislead.
 pub const DETAILS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "details"];
 
-/// The field of a route's metadata that is `"true"` where the guard stops the route's retries. On
-/// any other route, the filter limits the router to one attempt.
+/// The field of a route's metadata that is an empty string where the guard stops the route's
+/// retries. On any other route, the filter limits the router to one attempt.
+///
+/// For any other value, Envoy must call into the module to allocate it, which makes the lookup
+/// three times as costly.
 pub const GUARDED: &str = "guarded";
 
 /// The place of that field.

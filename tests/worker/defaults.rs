@@ -100,7 +100,7 @@ fn the_router_gets_one_attempt_unless_the_rule_or_the_route_vouches_for_its_retr
     for (rule, request, expected) in [
         (json!({}), payment(), Some("0")),
         (json!({}), payment().attribute(GUARDED, "false"), Some("0")),
-        (json!({}), payment().attribute(GUARDED, "true"), None),
+        (json!({}), payment().attribute(GUARDED, ""), None),
         (trusting, payment(), None),
     ] {
         let mut proxy = with_rule(rule);
@@ -114,7 +114,7 @@ fn the_router_gets_one_attempt_unless_the_rule_or_the_route_vouches_for_its_retr
 /// The router removes its header in the first pass, and the second pass has a route of its own.
 #[test]
 fn the_second_pass_of_an_internal_redirect_gets_one_attempt_unless_its_route_is_guarded() {
-    for (first_mark, second_mark, expected) in [("true", "", Some("0")), ("", "true", None)] {
+    for (first_mark, second_mark, expected) in [("", "false", Some("0")), ("false", "", None)] {
         let mut proxy = proxy();
         let first = proxy.send(&Request::post("k", "b").attribute(GUARDED, first_mark));
         let next = proxy.redirect(first).without(MAX_RETRIES);

@@ -80,8 +80,7 @@ pub fn mark_only_safe_resets(route: &mut Part) -> Result<(), EditError> {
 /// Marks the route as guarded, so that the filter leaves the retries of an inline request to the
 /// guard.
 pub fn mark_guarded(route: &mut Part) -> Result<(), EditError> {
-    // The filter reads this field as a string.
-    mark(route, GUARDED, "\"true\"")
+    mark(route, GUARDED, "\"\"")
 }
 
 fn mark(route: &mut Part, field: &str, yaml: &str) -> Result<(), EditError> {

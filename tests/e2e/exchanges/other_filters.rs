@@ -535,6 +535,37 @@ async fn route_retries_on_a_response_run_a_request_again_but_safe_retries_do_not
     envoy.assert_sound().await;
 }
 
+/// The mark is an empty string, which a host could also return for a value that it can't read.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_other_value_than_the_mark_lets_the_router_retry() {
+    let named = [
+        ("false", json!({"guarded": false})),
+        ("map", json!({"guarded": {}})),
+        ("absent", json!({})),
+    ]
+    .map(|(name, fields)| {
+        let route = json!({
+            "metadata": {"filter_metadata": {"idempotency_retry_guard": fields}},
+            "route": {"retry_policy": {"retry_on": "5xx", "num_retries": 2}},
+        });
+        (name, route)
+    });
+    let (envoy, service) = Envoy::builder().routes(routes(&named)).with_service().await;
+    service.respond("/fail", Reply::status(500));
+
+    for (name, _) in named {
+        let key = unique_key();
+        let request = Request::post("/fail").key(&key).header("x-route", name);
+        let answer = ask(&envoy, Protocol::Http1, &request).await;
+        assert_eq!(
+            (answer.status, service.executions_of(&key)),
+            (500, 1),
+            "{name}"
+        );
+    }
+    envoy.assert_sound().await;
+}
+
 /// The service holds the first try, so Envoy hedges: it sends a second one after 0.2 s.
 async fn assert_hedged_request_runs_twice(envoy: &Envoy, service: &FakeService, proto: Protocol) {
     let key = unique_key();

@@ -23,7 +23,7 @@ fn a_route_whose_retries_the_guard_covers_keeps_them_and_is_marked() {
 
     let inserted = protect(&shop(&policy, &http1()), json!({})).unwrap();
 
-    let metadata = json!({"filter_metadata": {"idempotency_retry_guard": {"guarded": "true"}}});
+    let metadata = json!({"filter_metadata": {"idempotency_retry_guard": {"guarded": ""}}});
     let expected = json!({"match": {"prefix": "/"}, "route": {"cluster": "shop", "retry_policy": policy}, "metadata": metadata});
     assert_eq!(routes(&inserted, FOR_CLIENTS), [expected]);
 

@@ -349,7 +349,7 @@ impl<'m> Route<'m> {
             retry_guard::GUARDED,
         ];
 
-        self.0.at(&path).and_then(Node::text) == Some("true")
+        self.0.at(&path).and_then(Node::text) == Some("")
     }
 
     /// Whether its metadata switches the filter off.

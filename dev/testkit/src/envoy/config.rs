@@ -291,7 +291,7 @@ pub fn http_filter(kind: &str, mut settings: Value) -> Value {
 
 /// The metadata by which a route tells the filter that the retry guard stops its retries.
 pub fn guarded_metadata() -> Value {
-    json!({"filter_metadata": {"idempotency_retry_guard": {"guarded": "true"}}})
+    json!({"filter_metadata": {"idempotency_retry_guard": {"guarded": ""}}})
 }
 
 /// An HTTP filter in Lua.

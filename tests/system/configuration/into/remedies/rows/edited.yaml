@@ -133,7 +133,7 @@
   remedy: "give the route metadata: { filter_metadata: { idempotency_retry_guard: { only_safe_resets: true } } }"
   given: { protocol: *http2, execution: "" }
   mistake: [["domains: [\"*\"]", "domains: [\"*\"]\n              retry_policy: { retry_on: refused-stream }"]]
-  mend: [['guarded: "true"', 'guarded: "true", only_safe_resets: true']]
+  mend: [['guarded: ""', 'guarded: "", only_safe_resets: true']]
   is_inline: true
 
 # The execution listener
