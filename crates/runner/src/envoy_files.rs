@@ -7,6 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use envoy_config::run::{self, Jwt, Keys, Paths, Run};
 use idempotency_options::{metadata_key, read_key_set};
 use idempotency_records::session::PASSWORD;
+use serde_json::{Map, Value};
 
 use crate::error::Error;
 use crate::plugin::Plugin;
@@ -132,7 +133,8 @@ impl EnvoyFiles {
     /// Renders the files that depend on the configuration, in the order in which a reload replaces
     /// them. The routes have its time limits and its pause.
     fn render(&self, plugin: &Plugin, version: usize) -> [Reloaded; 3] {
-        let json = plugin.json.replacen('{', &format!("{{{:version$}", ""), 1);
+        let json = without_route_metadata(&plugin.json);
+        let json = json.replacen('{', &format!("{{{:version$}", ""), 1);
         let hidden = &plugin.hidden_headers;
         let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
 
@@ -241,4 +243,13 @@ fn to_pem(der: &[u8]) -> String {
         "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
         lines.join("\n")
     )
+}
+
+/// The generated routes have no metadata, so the filter needn't ask Envoy for it at each payment.
+fn without_route_metadata(json: &str) -> String {
+    let Ok(mut settings) = serde_json::from_str::<Map<String, Value>>(json) else {
+        return json.to_owned();
+    };
+    settings.insert("route_metadata".to_owned(), false.into());
+    Value::Object(settings).to_string()
 }
