@@ -175,7 +175,10 @@ async fn nothing_starts_if_a_stop_could_not_see_the_running_payments() {
         }
         let start = format!("{setting}\nstatic_resources:");
         shop.folder.edit("envoy.yaml", "static_resources:", &start);
-        shop.protect();
+
+        // The user must learn of it while the earlier `run` still serves.
+        let protected = shop.folder.protect_offline();
+        protected.expect(0, "won't start").expect(0, message);
 
         shop.assert_refused(shop.command(&[]), message).await;
     }

@@ -9,6 +9,7 @@ mod steps;
 
 use std::path::PathBuf;
 
+use idempotency_admin::drain::check_filter_is_visible;
 use idempotency_options::ConfigFile;
 
 use self::deployed::Deployed;
@@ -80,14 +81,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     output.warn_of(&inputs.password_warning);
 
     let (inserted, mut text) = inputs.generate(inputs.known.of_store.clone())?;
+    let new_output = files.new_output(&text);
     let new_admin = inserted.admin_address.as_ref();
-    let deployed = Deployed::find(
-        section,
-        files,
-        &files.new_output(&text),
-        new_admin,
-        args.offline,
-    );
+    let deployed = Deployed::find(section, files, &new_output, new_admin, args.offline);
     let mut comparison = compare(files, &text, deployed.protected_envoy(), &args.allow)?;
     deployed.check_store_service(&completed.config, &mut comparison, &args.allow);
 
@@ -131,6 +127,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         comparison: &comparison,
         probe: &probe,
         store_findings: &store_findings,
+        refusal_of_run: check_filter_is_visible(&new_output).err(),
         reload: reload.as_ref(),
         has_all_changes: args.all_changes,
         is_offline: args.offline,

@@ -34,6 +34,8 @@ pub struct Report<'a> {
     pub probe: &'a Probe<'a>,
     /// Those that the user has not accepted.
     pub store_findings: &'a [Finding],
+    /// Why `run` won't start with the output. An Envoy that the user starts can still serve it.
+    pub refusal_of_run: Option<String>,
     /// `None` if no `run` was asked, or none has answered.
     pub reload: Option<&'a Reload>,
     pub has_all_changes: bool,
@@ -128,6 +130,12 @@ impl Report<'_> {
                  if you start the store service yourself, upgrade and restart every `serve-store` before you restart Envoy"
             ));
         }
+
+        messages.extend(self.refusal_of_run.iter().map(|why| {
+            format!(
+                "`idempotency run` won't start with this output, so don't restart it yet. {why}"
+            )
+        }));
 
         let general = messages.into_iter().map(|message| Diagnostic {
             line: None,
