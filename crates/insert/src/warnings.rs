@@ -60,8 +60,8 @@ impl Harm {
             | Code::StreamIdleTimeout | Code::TrustRouteRetries | Code::UnknownKind
             | Code::UnfilledVariable | Code::UnreadFile | Code::UpgradeFilters => Self::Failures,
 
-            Code::Config | Code::ScopeForgeable | Code::StoreEviction | Code::StorePersistence
-            | Code::StoreReplica => Self::ChosenRisk,
+            Code::Config | Code::ScopeForgeable | Code::SlowRelease | Code::StoreEviction
+            | Code::StorePersistence | Code::StoreReplica => Self::ChosenRisk,
 
             Code::Bypassed | Code::GrpcTranscoder | Code::MatcherSkips | Code::RequestChanged
             | Code::RouteStale | Code::RuleMethod | Code::RulePath | Code::RuleUnreachable

@@ -249,6 +249,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
 
         config_rules::check(manifest, filter, &config, &mut report);
         rules::config::statuses::check(filter, &config, &mut report);
+        rules::config::slow_release::check(filter, &config, &mut report);
         rules::config::record_format::check(filter, &config, &mut report);
         rules::config::forgeable_scope::check(manifest, filter, &config, &mut report);
         rules::envoy::unreadable::check(manifest, &config, &mut report);

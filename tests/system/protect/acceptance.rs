@@ -1,11 +1,14 @@
 //! `protect` writes nothing until the user has removed or accepted a risk that only the user can
-//! judge. It refuses no finding that its last output had.
+//! judge. Of the findings that its last output had, it refuses only `slow-release`.
 
+use std::time::Duration;
+
+use idempotency::response::outcome::MAX_REFUSAL_TIME;
 use testkit::cli::{Ended, Running, url};
 use testkit::scratch::Scratch;
 use testkit::{
-    FakeService, Port, Postgres, Protocol, Redis, ask, assert_replayed, assert_runs_once, exit,
-    new_payment,
+    FakeService, Port, Postgres, Protocol, Redis, Reply, ask, assert_replayed, assert_runs_once,
+    exit, new_payment,
 };
 
 use super::{Folder, REDIS, without_writing};
@@ -126,6 +129,44 @@ async fn a_rewrite_into_a_covered_path_is_refused_until_a_rule_covers_it() {
     folder.edit(SETTINGS, "rules:\n", rule);
     folder.run("protect").expect(0, "wrote protected.yaml");
     assert_protects(&folder, "/api/payments").await;
+}
+
+/// 0.11.0's manual told users to copy the default list, so their last output has the finding.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_that_releases_a_slow_503_is_refused_although_the_last_output_had_it() {
+    let redis = Redis::start().await;
+    let folder = on_redis(&redis);
+    let copied = "release_statuses: [401, 407, 408, 421, 425, 429, 501, 503]";
+    folder.edit(
+        SETTINGS,
+        "rules:",
+        &format!("defaults: {{ {copied} }}\nrules:"),
+    );
+    folder.run("protect --allow slow-release").expect(0, "");
+    assert_eq!(executions_after_a_slow_503(&folder).await, 2);
+
+    let refusal = folder.assert_refused("protect", "slow-release", "remove release_statuses");
+
+    let (_, advice) = refusal.err.split_once("own list, write ").unwrap();
+    let (lists, _) = advice.split_once(", so that").unwrap();
+    folder.edit(SETTINGS, copied, &lists.replace(" and ", ", "));
+    folder.run("protect").expect(0, "wrote protected.yaml");
+    assert_eq!(executions_after_a_slow_503(&folder).await, 1);
+}
+
+/// Sends a payment and its retry to a service whose timeout handler answers.
+async fn executions_after_a_slow_503(folder: &Folder) -> usize {
+    let service = FakeService::start().await;
+    let late = MAX_REFUSAL_TIME + Duration::from_millis(200);
+    service.respond("/payments", Reply::status(503).after(late));
+    let envoy = folder.start_envoy(&service).await;
+    let (key, payment) = new_payment("/payments");
+
+    for _ in 0..2 {
+        ask(&envoy, Protocol::Http1, &payment).await;
+        envoy.settled().await;
+    }
+    service.executions_of(&key)
 }
 
 #[test]

@@ -68,7 +68,8 @@ impl Known {
 fn findings_to_accept(last: &Last) -> Vec<(Code, String)> {
     let mut found = findings(last.file.clone()).unwrap_or_default();
     found.extend(discovered_listeners(&last.file));
-    found.retain(|finding| finding.needs_acceptance);
+    // An output can't show whether its list of statuses was chosen, or copied from a manual.
+    found.retain(|finding| finding.needs_acceptance && finding.code != Code::SlowRelease);
     found.iter().map(identity).collect()
 }
 

@@ -1,5 +1,5 @@
-//! The warning `rule-statuses`: a list of `release_statuses` has lost a default, so a response that
-//! asks for a retry is replayed.
+//! The warnings about a written `release_statuses`. With `rule-statuses`, it has lost a default, so
+//! a response that asks for a retry is replayed. With `slow-release`, it releases a slow 503 or 408.
 //!
 //! The default is `[401, 407, 408, 421, 425, 429, 501, 503]`, and a user's list replaces it.
 
@@ -59,4 +59,24 @@ fn the_advice_does_not_bring_back_a_503_that_was_taken_out() {
     let checked = validate("release_statuses: [401, 407, 421, 425, 429, 501]");
     assert_eq!(count_warnings(&checked), 1, "{checked:?}");
     assert!(!checked.out.contains("503"), "{checked:?}");
+}
+
+#[test]
+fn a_written_503_or_408_is_reported_only_if_the_default_would_block_it() {
+    let copied = "release_statuses: [401, 407, 408, 421, 425, 429, 501, 503]";
+
+    for (defaults, warnings) in [
+        (copied.to_owned(), 1),
+        ("release_statuses: [408]".to_owned(), 1),
+        ("release_statuses: [503]".to_owned(), 1),
+        ("release_statuses: [429]".to_owned(), 0),
+        ("on_failure: retain".to_owned(), 0),
+        (format!("{copied}, mode: shadow"), 0),
+        (format!("{copied}, on_failure: release"), 0),
+        (format!("{copied}, on_unknown: release"), 0),
+    ] {
+        let checked = validate(&defaults);
+        let found = checked.out.matches("warning[slow-release]").count();
+        assert_eq!(found, warnings, "{defaults}: {checked:?}");
+    }
 }

@@ -6,6 +6,7 @@ pub mod path_mistakes;
 pub mod presence;
 pub mod record_format;
 pub mod rules;
+pub mod slow_release;
 pub mod statuses;
 
 use std::net::SocketAddr;
@@ -24,8 +25,8 @@ pub fn rule_warnings(config: &Config) -> Vec<ConfigWarning> {
     warnings
 }
 
-/// Lists the warnings that depend on the address and the store of `run`, without those that the
-/// file's comments allow. `config` is the file's configuration as `run` has completed it.
+/// Lists the findings that `run` warns of, without those that the file's comments allow. `config`
+/// is the file's configuration as `run` has completed it.
 pub fn run_warnings(
     file: &File,
     config: &Config,
@@ -39,6 +40,7 @@ pub fn run_warnings(
 
     let mut report = Report::default();
     record_format::check(filter, config, &mut report);
+    slow_release::check(filter, config, &mut report);
 
     let has_proxy = matches!(trust, Trust::LoopbackAnd(_));
     if !has_proxy && !listen.ip().to_canonical().is_loopback() {
