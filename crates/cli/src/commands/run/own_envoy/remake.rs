@@ -59,7 +59,8 @@ pub fn apply_edits(
         Err(why) => {
             let cause = cause.as_deref().unwrap_or("its inputs may have changed");
             output.warn(&format!(
-                "{name} stays as it is, although {cause}: {why}\n  -> resolve this, and apply the change with `idempotency protect`"
+                "{name} stays as it is, although {cause}: {why}\n  -> Envoy has the earlier \
+                 settings and module until you run `idempotency protect`"
             ));
             None
         }
