@@ -178,7 +178,8 @@ async fn nothing_starts_if_a_stop_could_not_see_the_running_payments() {
 
         // The user must learn of it while the earlier `run` still serves.
         let protected = shop.folder.protect_offline();
-        protected.expect(0, "won't start").expect(0, message);
+        let protected = protected.expect(0, "won't start").expect(0, message);
+        assert!(!protected.out.contains("next: idempotency run"));
 
         shop.assert_refused(shop.command(&[]), message).await;
     }

@@ -185,6 +185,7 @@ impl Report<'_> {
             is_offline: self.is_offline,
         };
         match reloaded {
+            _ if self.refusal_of_run.is_some() => lines.extend(steps.lines_without_run()),
             Some(reloaded) => lines.extend(steps.share_token().into_iter().chain([reloaded])),
             None => lines.extend(steps.lines()),
         }

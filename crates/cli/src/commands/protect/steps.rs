@@ -10,6 +10,8 @@ use crate::protection::files::Files;
 
 const HOW_TO_RESTART: &str = "  under systemd: systemctl restart envoy-idempotency-run\n  \
     under Compose: docker compose restart envoy, with the name of Envoy's service. `up -d` restarts nothing";
+const MEND_FIRST: &str =
+    "next: follow the warning about `idempotency run` above, and run this command again";
 
 pub struct Steps<'a> {
     pub section: &'a EnvoySection,
@@ -19,6 +21,14 @@ pub struct Steps<'a> {
 }
 
 impl Steps<'_> {
+    /// The steps for an output with which `run` won't start.
+    pub fn lines_without_run(&self) -> Vec<String> {
+        let mut lines = Vec::from_iter(self.share_token());
+        lines.push(MEND_FIRST.to_owned());
+        lines.extend(self.by_hand());
+        lines
+    }
+
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
 
@@ -33,8 +43,13 @@ impl Steps<'_> {
             lines.push(self.restart_run());
         }
 
+        lines.extend(self.by_hand());
+        lines
+    }
+
+    fn by_hand(&self) -> Vec<String> {
+        let mut lines = vec!["or, if you start Envoy yourself:".to_owned()];
         // Payments get 503 while the store service restarts, so Envoy stops first.
-        lines.push("or, if you start Envoy yourself:".to_owned());
         let by_hand = [
             self.drain(),
             self.start_store_service(),
