@@ -717,11 +717,12 @@ codes! {
         stops_set_up: true,
         meaning: "You have written 503 or 408 into `release_statuses`, so that status releases the \
             key however late it comes. A timeout handler sends it while the work goes on, and the \
-            retry then runs again. The default list releases [only a prompt 503 or \
-            408](reference/guarantees.md#a-slow-503-or-408).",
-        remedy: "Remove `release_statuses`, or [take 503 and 408 out of \
-            it](reference/guarantees.md#treat-503-and-408-as-failures). Allow the finding if neither \
-            your service nor a proxy sends these statuses after a request has taken effect.",
+            retry then runs again. By default, these two statuses release the key [only if \
+            they are prompt](reference/guarantees.md#a-slow-503-or-408).",
+        remedy: "Remove `release_statuses` if it adds nothing to the default. Otherwise, [take 503 \
+            and 408 out of it](reference/guarantees.md#treat-503-and-408-as-failures). Allow the \
+            finding if neither your service nor a proxy sends these statuses after a request has \
+            taken effect.",
     }
     StopIteration = "stop-iteration" {
         meaning: "A rule needs the request body, but there is neither `body_from: reader` nor \

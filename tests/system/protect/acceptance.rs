@@ -145,11 +145,9 @@ async fn a_list_that_releases_a_slow_503_is_refused_although_the_last_output_had
     folder.run("protect --allow slow-release").expect(0, "");
     assert_eq!(executions_after_a_slow_503(&folder).await, 2);
 
-    let refusal = folder.assert_refused("protect", "slow-release", "remove release_statuses");
+    folder.assert_refused("protect", "slow-release", "remove release_statuses");
 
-    let (_, advice) = refusal.err.split_once("own list, write ").unwrap();
-    let (lists, _) = advice.split_once(", so that").unwrap();
-    folder.edit(SETTINGS, copied, &lists.replace(" and ", ", "));
+    folder.edit(SETTINGS, copied, "");
     folder.run("protect").expect(0, "wrote protected.yaml");
     assert_eq!(executions_after_a_slow_503(&folder).await, 1);
 }

@@ -80,3 +80,16 @@ fn a_written_503_or_408_is_reported_only_if_the_default_would_block_it() {
         assert_eq!(found, warnings, "{defaults}: {checked:?}");
     }
 }
+
+#[test]
+fn the_advice_keeps_a_status_that_the_list_adds_to_the_default() {
+    let checked = validate("release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]");
+
+    let words = Vec::from_iter(checked.out.split_whitespace()).join(" ");
+    assert!(words.contains("warning[slow-release] line 2,"), "{words}");
+    assert!(
+        words.contains("[401, 407, 409, 421, 425, 429, 501]"),
+        "{words}"
+    );
+    assert!(!words.contains("remove"), "{words}");
+}

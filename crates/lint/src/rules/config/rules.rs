@@ -188,7 +188,8 @@ impl RuleWarnings<'_> {
 
     fn place(&self, field: &str) -> (String, Span) {
         let setting = format!("rules[{}]{field}", self.index);
-        let span = self.filter.plugin.span_at(&setting);
+        let name = field.trim_start_matches('.');
+        let span = self.filter.plugin.setting_span(self.index, name);
         let path = if self.filter.path.is_empty() {
             setting
         } else {

@@ -4,6 +4,7 @@ use idempotency::config::{Config, Mode, OnFailure, Rule, StatusRules};
 use idempotency_manifest::Filter;
 
 use super::rules::RuleWarnings;
+use super::statuses::is_in_default_list;
 use crate::codes::Code;
 use crate::report::Report;
 
@@ -19,15 +20,12 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
         reported.push(&rule.statuses);
 
         let message = format!(
-            "the release_statuses of rule {} releases the key after {released:?} however late that \
-             comes. If a timeout handler answers so while the work goes on, the retry runs again",
-            rule.name
+            "rule {} releases the key even after a slow {}, because its release_statuses has that \
+             status. A timeout handler sends it while the work goes on, so the retry runs again",
+            rule.name,
+            released.join(" or ")
         );
-        let advice = format!(
-            "remove release_statuses, because the default list releases only a prompt 503 or 408. \
-             If you need your own list, write {}, so that each 503 and 408 blocks its key",
-            without_timeouts(&rule.statuses).lists_that_release(&[])
-        );
+        let advice = advice(&rule.statuses);
         let mut warnings = RuleWarnings {
             filter,
             index,
@@ -38,21 +36,33 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
 }
 
 /// The statuses of timeout handlers that the rule releases only because its own list has them.
-fn released_however_late(rule: &Rule) -> Vec<u16> {
+fn released_however_late(rule: &Rule) -> Vec<String> {
     let releases_anyway = [rule.on_failure, rule.on_unknown].contains(&OnFailure::Release);
     if rule.mode != Mode::Enforce || releases_anyway || !rule.statuses.is_release_written {
         return Vec::new();
     }
 
-    let mut released = StatusRules::OF_TIMEOUT_HANDLERS.to_vec();
-    released.retain(|status| rule.statuses.release.contains(status));
-    released
+    StatusRules::OF_TIMEOUT_HANDLERS
+        .iter()
+        .filter(|status| rule.statuses.release.contains(status))
+        .map(u16::to_string)
+        .collect()
 }
 
-fn without_timeouts(statuses: &StatusRules) -> StatusRules {
-    let mut statuses = statuses.clone();
-    statuses
+/// Removing a list that adds to the default would replay or block the added statuses.
+fn advice(statuses: &StatusRules) -> String {
+    if statuses.release.iter().copied().all(is_in_default_list) {
+        return "remove release_statuses. By default, a prompt 503 or 408 releases the key, and a \
+                slow one blocks it"
+            .to_owned();
+    }
+
+    let mut shorter = statuses.clone();
+    shorter
         .release
         .retain(|status| !StatusRules::OF_TIMEOUT_HANDLERS.contains(status));
-    statuses
+    format!(
+        "write {}. A status that is in neither list blocks its key, so each 503 and 408 then does",
+        shorter.lists_that_release(&[])
+    )
 }

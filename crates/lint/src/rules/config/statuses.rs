@@ -13,6 +13,12 @@ const TEMPORARY: [u16; 6] = [401, 407, 408, 421, 425, 429];
 /// The only server error that the default `release_statuses` releases without a condition.
 const NOT_IMPLEMENTED: u16 = 501;
 
+pub(super) fn is_in_default_list(status: u16) -> bool {
+    TEMPORARY.contains(&status)
+        || status == NOT_IMPLEMENTED
+        || StatusRules::OF_TIMEOUT_HANDLERS.contains(&status)
+}
+
 /// A `release_statuses` that leaves a temporary status to the class `4xx`.
 struct Mistake {
     rule_index: usize,

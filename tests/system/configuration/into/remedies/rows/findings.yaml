@@ -146,9 +146,9 @@
   given: { rule: "release_statuses: [401, 407, 408, 421, 425, 429, 501, 503]" }
   then: { rule: "" }
 - says: "[slow-release]"
-  remedy: "write release_statuses: [401, 407, 421, 425, 429, 501] and replay_statuses: [2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422],"
-  given: { rule: "release_statuses: [401, 407, 408, 421, 425, 429, 501, 503]" }
-  then: { rule: "release_statuses: [401, 407, 421, 425, 429, 501]\nreplay_statuses: [2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422]" }
+  remedy: "write release_statuses: [401, 407, 409, 421, 425, 429, 501] and replay_statuses: [2xx, 3xx, 400, 402, 403, 404, 405, 410, 412, 413, 415, 422]."
+  given: { rule: "release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]" }
+  then: { rule: "release_statuses: [401, 407, 409, 421, 425, 429, 501]\nreplay_statuses: [2xx, 3xx, 400, 402, 403, 404, 405, 410, 412, 413, 415, 422]" }
 - says: "[rule-unchecked]"
   remedy: begin each regex with the text that sets it apart
   given: { rules: "- { name: r$N, match: { methods: [M$N], path: { regex: '/.*/$N' } }, scope: shared, mode: 'off' }" }
