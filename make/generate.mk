@@ -14,9 +14,10 @@ reference: any-module ## the pages on commands, settings, findings, metrics and 
 native-profile: setup redis-tools build ## the profile that guides the compiler in `make native`; installs rustup's llvm-tools
 	rustup component add llvm-tools
 	CARGO_TARGET_DIR=target/profile scripts/build-native.sh target/profile/libidempotency.so --instrumented
+	@$(BENCH_BUILD)
 	@rm -f target/profile/*.profraw
 	ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/profile" \
-	    LLVM_PROFILE_FILE="$(CURDIR)/target/profile/%p.profraw" SECTIONS=training ROUNDS=1 CHECK=1 cargo run --quiet --locked --profile optimized --package idempotency-bench --bin bench
+	    LLVM_PROFILE_FILE="$(CURDIR)/target/profile/%p.profraw" SECTIONS=training ROUNDS=1 CHECK=1 $(BENCH_RUN)
 	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output crates/native/profile.profdata target/profile/*.profraw
 
 .PHONY: released-fixtures
