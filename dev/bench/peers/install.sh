@@ -29,7 +29,8 @@ axum)
     echo "$target/build/release/axum-peer"
     ;;
 idempotent-proxy-server)
-    cargo install --quiet --locked idempotent-proxy-server@1.2.2 --root "$target" --target-dir "$target/build" >&2
+    # Its Redis client relies on a type inference that Rust 1.100 has changed.
+    rustup run --install 1.95.0 cargo install --quiet --locked idempotent-proxy-server@1.2.2 --root "$target" --target-dir "$target/build" >&2
     echo "$target/bin/idempotent-proxy-server"
     ;;
 *)
