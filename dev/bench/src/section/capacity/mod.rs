@@ -22,7 +22,7 @@ use self::store::Store;
 use crate::{Bench, Fallible};
 
 const MAX_P99_RATIO: f64 = 2.0;
-/// In a full run, a leak of 40 bytes for each payment exceeds this.
+/// In a full run, a leak of 20 bytes for each payment exceeds this.
 const MAX_MEMORY_GROWTH: u64 = 16 << 20;
 /// Records with this TTL outlast the run.
 const LONG_TTL: Duration = Duration::from_hours(12);

@@ -31,7 +31,7 @@ impl Plan {
             stores: stores.split(',').map(str::to_owned).collect(),
             duration: Duration::from_secs(number("CAPACITY_SECONDS", 600)?.into()),
             records: number("CAPACITY_RECORDS", 5_000_000)?.into(),
-            rate: number("CAPACITY_RATE", 1_000)?,
+            rate: number("CAPACITY_RATE", 2_000)?,
         };
         if plan.payments_at(plan.rate) == 0 {
             return Err("CAPACITY_SECONDS and CAPACITY_RATE must be above 0".into());
