@@ -136,6 +136,7 @@ async fn a_rewrite_into_a_covered_path_is_refused_until_a_rule_covers_it() {
 async fn a_list_that_releases_a_slow_503_is_refused_although_the_last_output_had_it() {
     let redis = Redis::start().await;
     let folder = on_redis(&redis);
+    let slow_503 = || Reply::status(503).after(MAX_REFUSAL_TIME + Duration::from_millis(200));
     let copied = "release_statuses: [401, 407, 408, 421, 425, 429, 501, 503]";
     folder.edit(
         SETTINGS,
@@ -143,20 +144,19 @@ async fn a_list_that_releases_a_slow_503_is_refused_although_the_last_output_had
         &format!("defaults: {{ {copied} }}\nrules:"),
     );
     folder.run("protect --allow slow-release").expect(0, "");
-    assert_eq!(executions_after_a_slow_503(&folder).await, 2);
+    assert_eq!(executions_after(&folder, slow_503()).await, 2);
 
     folder.assert_refused("protect", "slow-release", "remove release_statuses");
 
     folder.edit(SETTINGS, copied, "");
     folder.run("protect").expect(0, "wrote protected.yaml");
-    assert_eq!(executions_after_a_slow_503(&folder).await, 1);
+    assert_eq!(executions_after(&folder, slow_503()).await, 1);
 }
 
-/// Sends a payment and its retry to a service whose timeout handler answers.
-async fn executions_after_a_slow_503(folder: &Folder) -> usize {
+/// Returns how often the service runs for a payment that gets this `reply`, and its retry.
+pub async fn executions_after(folder: &Folder, reply: Reply) -> usize {
     let service = FakeService::start().await;
-    let late = MAX_REFUSAL_TIME + Duration::from_millis(200);
-    service.respond("/payments", Reply::status(503).after(late));
+    service.respond("/payments", reply);
     let envoy = folder.start_envoy(&service).await;
     let (key, payment) = new_payment("/payments");
 

@@ -1,8 +1,9 @@
 //! `protect` notices when the user's own lists of statuses get lost, as when the file is written
 //! anew.
 
-use testkit::{FakeService, Protocol, Redis, Reply, ask, exit, new_payment};
+use testkit::{Redis, Reply, exit};
 
+use super::acceptance::executions_after;
 use super::{Folder, without_writing};
 
 const SETTINGS: &str = "idempotency.yaml";
@@ -12,20 +13,6 @@ const WITH_LISTS: &str = "  mode: enforce
   replay_statuses: [2xx, 3xx, 400, 402, 403, 404, 405, 409, 410, 412, 413, 415, 422]
   release_statuses: [401, 407, 421, 425, 429, 501]
 ";
-
-/// Returns how often the service runs for a payment that gets 503, and its retry.
-async fn executions_after_503(folder: &Folder) -> usize {
-    let service = FakeService::start().await;
-    service.respond("/payments", Reply::status(503));
-    let envoy = folder.start_envoy(&service).await;
-    let (key, payment) = new_payment("/payments");
-
-    for _ in 0..2 {
-        ask(&envoy, Protocol::Http1, &payment).await;
-        envoy.settled().await;
-    }
-    service.executions_of(&key)
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_lists_get_a_warning_whose_advice_prevents_the_second_charge() {
@@ -40,12 +27,12 @@ async fn lost_lists_get_a_warning_whose_advice_prevents_the_second_charge() {
         .expect(0, "[changed-policy]")
         .expect(0, "runs again: 408, 503")
         .expect(0, "restore the earlier lists");
-    assert_eq!(executions_after_503(&folder).await, 2);
+    assert_eq!(executions_after(&folder, Reply::status(503)).await, 2);
 
     folder.edit(SETTINGS, MODE, WITH_LISTS);
     let restored = folder.protect_offline().expect(0, "");
     assert!(!restored.err.contains("[changed-"), "{restored:?}");
-    assert_eq!(executions_after_503(&folder).await, 1);
+    assert_eq!(executions_after(&folder, Reply::status(503)).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,5 +52,5 @@ async fn init_names_the_quota_to_add_and_the_lists_survive() {
     folder.edit(SETTINGS, "rules:", &section);
 
     folder.protect_offline().expect(0, "sustains 66.");
-    assert_eq!(executions_after_503(&folder).await, 1);
+    assert_eq!(executions_after(&folder, Reply::status(503)).await, 1);
 }
