@@ -277,17 +277,20 @@ async fn an_untrusted_proxy_is_logged_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn release_statuses_without_the_defaults_or_with_503_get_a_warning() {
     let service = FakeService::start().await;
-    let file = format!(
-        "run: {{ upstream: '{}', listen: 0 }}\nrules: [{{ name: pay, scope: shared, release_statuses: [409, 503] }}]\n",
-        url(&service)
-    );
-    let scratch = Scratch::with_files(&[("idempotency.yaml", &file)]);
 
-    let running = Running::start_in(scratch.path()).await;
-    running
-        .wait_output("release_statuses: [401, 407, 409, 421, 425, 429, 501, 503]")
-        .await;
-    running.wait_output("[slow-release]").await;
+    for (status, warning) in [
+        (409, "release_statuses: [401, 407, 409, 421, 425, 429, 501]"),
+        (503, "[slow-release]"),
+    ] {
+        let file = format!(
+            "run: {{ upstream: '{}', listen: 0 }}\nrules: [{{ name: pay, scope: shared, release_statuses: [{status}] }}]\n",
+            url(&service)
+        );
+        let scratch = Scratch::with_files(&[("idempotency.yaml", &file)]);
+
+        let running = Running::start_in(scratch.path()).await;
+        running.wait_output(warning).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
