@@ -41,6 +41,9 @@ use crate::blocks::{
 };
 use crate::limits::route_timeout;
 
+/// The Lua script that makes an old Envoy choose the route again after the filter's verdict.
+pub const REROUTE_SCRIPT: &str = "function envoy_on_request(handle) handle:clearRouteCache() end";
+
 /// The plugin's `name` and its `root_id`.
 pub const PLUGIN: &str = "idempotency";
 

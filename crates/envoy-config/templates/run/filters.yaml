@@ -56,7 +56,7 @@ http_filters:
 - name: reroute
   typed_config:
     "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
-    default_source_code: { inline_string: "function envoy_on_request(handle) handle:clearRouteCache() end" }
+    default_source_code: { inline_string: "{{ crate::run::REROUTE_SCRIPT }}" }
 {%- endif %}
 {%- endif %}
 - name: envoy.filters.http.router

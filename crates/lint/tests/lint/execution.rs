@@ -5,6 +5,7 @@
 //! routes: `MAIN` for clients, and `EXECUTION` in the execution listener. There, a request has its
 //! headers and its body, but neither its client's connection nor the metadata of earlier filters.
 
+use envoy_config::run::REROUTE_SCRIPT;
 use serde_json::{Value, json};
 use testkit::deep_merge;
 use testkit::merge::parse_yaml;
@@ -273,6 +274,23 @@ fn a_filter_behind_ours_that_only_the_listener_for_clients_has_is_an_error() {
         plain().filter(&[MAIN], 1, LIMIT, "stat_prefix: all"),
         &["error/execute-filters skips it"],
     );
+
+    cases.check();
+}
+
+#[test]
+fn the_script_that_run_adds_for_an_old_envoy_needs_no_copy_unless_it_is_edited() {
+    let with_script = |script: &str| {
+        let source = json!({ "default_source_code": { "inline_string": script } });
+        plain()
+            .filter(&[MAIN], 1, "lua.v3.Lua", &source.to_string())
+            .merge(&[MAIN], "/http_filters/1", "name: reroute")
+    };
+    let edited = REROUTE_SCRIPT.replace(" end", " handle:headers():remove('x-role') end");
+    let mut cases = Cases::default();
+
+    cases.add(with_script(REROUTE_SCRIPT), &[]);
+    cases.add(with_script(&edited), &["error/execute-filters skips it"]);
 
     cases.check();
 }

@@ -2,6 +2,7 @@
 //! listener: the route's ID, the filters that pass it on, and the copies of the routes.
 
 use envoy_config::blocks::{Pinning, Tracing};
+use envoy_config::run::REROUTE_SCRIPT;
 use idempotency::config::Condition;
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency_manifest::Node;
@@ -21,8 +22,17 @@ impl HttpFilter<'_> {
             || self.ungated().carries_table_id()
             || self.is_of_tracing()
             || self.writes_verdict()
+            || self.only_reroutes()
             || self.mentions(NEEDS_BODY)
             || is_body_reader
+    }
+
+    /// Whether it is the Lua filter that `run` adds for an old Envoy. A script of that name or with
+    /// that call may do more, so the whole script must be equal.
+    fn only_reroutes(self) -> bool {
+        let script = self.setting(&["default_source_code", "inline_string"]);
+
+        self.name() == Some("reroute") && script.and_then(Node::text) == Some(REROUTE_SCRIPT)
     }
 
     /// Whether the filter replaces each header of the context, whatever the client has sent.
