@@ -185,6 +185,27 @@ async fn nothing_starts_if_a_stop_could_not_see_the_running_payments() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn protect_predicts_no_refusal_if_run_starts_without_a_drain() {
+    let shop = Shop::on_redis("redis://127.0.0.1:1").await;
+    let line = format!("  admin: {}\n", shop.admin.addr());
+    shop.folder.edit("idempotency.yaml", &line, "");
+    let start = "admin: { address: { socket_address: { address: 127.0.0.1, port_value: 0 } }, \
+        allow_paths: [{ exact: /ready }] }\nstatic_resources:";
+    shop.folder.edit("envoy.yaml", "static_resources:", start);
+
+    let protected = shop.folder.protect_offline();
+    let protected = protected.expect(0, "wrote protected.yaml");
+    assert!(!format!("{protected:?}").contains("won't start"));
+
+    let run = shop.spawn(shop.command(&[]));
+    eventually("Envoy is started", async || {
+        run.output().contains(" with protected.yaml")
+    })
+    .await;
+    assert!(run.output().contains("a stop can't drain Envoy"));
+}
+
 /// The test's patience is far below the drain's time limit, for which an idle connection would
 /// wait.
 #[tokio::test(flavor = "multi_thread")]

@@ -22,6 +22,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::protection::Inputs;
 use crate::protection::comparison::{check_unnamed_store, compare};
+use crate::running::envoy::admin_url;
 
 /// Add the filter to your own Envoy.
 ///
@@ -118,6 +119,11 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
     }
 
+    // Without an admin interface that it can reach, `run` warns and starts.
+    let refusal_of_run = new_admin
+        .and_then(|address| admin_url(address, &section.folder))
+        .and_then(|_| check_filter_is_visible(&new_output).err());
+
     let report = Report {
         section,
         config: &completed.config,
@@ -127,7 +133,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         comparison: &comparison,
         probe: &probe,
         store_findings: &store_findings,
-        refusal_of_run: check_filter_is_visible(&new_output).err(),
+        refusal_of_run,
         reload: reload.as_ref(),
         has_all_changes: args.all_changes,
         is_offline: args.offline,
