@@ -26,7 +26,9 @@ for version in "${versions[@]}"; do
     printf '=== Envoy %s (log: %s)\n' "$version" "$log"
     status=passed
     ENVOY_PATH="$envoy" "${cargo_test[@]}" --test main -- "${of_run[@]}" >"$log" 2>&1 || status=FAILED
-    ENVOY_PATH="$envoy" "${cargo_test[@]}" --test e2e -- "$@" >>"$log" 2>&1 || status=FAILED
+    # The tests of `run` have shown that this Envoy compiles the module.
+    precompiled=$(ENVOY_PATH="$envoy" scripts/precompiled_envoy.py "$IDEMPOTENCY_WASM" "$IDEMPOTENCY_TEST_WASM")
+    ENVOY_PATH="$precompiled" "${cargo_test[@]}" --test e2e -- "$@" >>"$log" 2>&1 || status=FAILED
     counts=$(sed -n 's/^test result: [A-Za-z]*\. \([0-9]* passed; [0-9]* failed\).*/\1/p' "$log" | tail -n 1)
     if [ -z "$counts" ]; then
         counts='no test ran'
