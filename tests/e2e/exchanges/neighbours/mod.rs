@@ -406,6 +406,10 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
                 println!("no full-duplex ext_proc in front: this Envoy has the bug envoy#45355");
                 continue;
             }
+            if *name == "ext_proc_streamed" && !is_behind && matches!(minor, 37 | 38) {
+                println!("no streaming ext_proc in front: see docs/reference/limits.md");
+                continue;
+            }
 
             // All combinations would take sixteen chains. Instead, the two chains of each place
             // differ in both the store and the `BodyWay`, and the next neighbour gets the opposite
