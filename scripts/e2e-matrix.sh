@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the end-to-end suite and the tests of `run` on each Envoy version given, and prints what differs. The modules and
 # the test binaries are built once. Usage: scripts/e2e-matrix.sh VERSION… -- [ARGUMENTS OF THE TEST BINARY…]
+# IDEMPOTENCY_WASM and IDEMPOTENCY_TEST_WASM must name the modules, as they do under `make e2e-matrix`.
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root"

@@ -94,6 +94,9 @@ struct Chain {
     label: String,
     with: ListenerSpec,
     without: ListenerSpec,
+    /// Whether a `detached_direct` response with trailers may lose its body, as
+    /// docs/reference/limits.md states for a streaming `ext_proc` in front on Envoy 1.37 and 1.38.
+    may_lose_direct_body: bool,
 }
 
 impl Chain {
@@ -105,6 +108,9 @@ impl Chain {
             store,
         } = setting;
         let label = format!("{name} {setting:?}");
+        let may_lose_direct_body = name == "ext_proc_streamed"
+            && !is_behind
+            && matches!(envoy::binary_version(), [_, 37 | 38, _]);
         let plugin = match store {
             Store::SharedData => plugin("before_response_end"),
             Store::Redis if !is_behind && DELAYING.contains(&name) => {
@@ -145,6 +151,7 @@ impl Chain {
             label,
             with,
             without,
+            may_lose_direct_body,
         }
     }
 }
@@ -350,6 +357,7 @@ async fn check(chains: Vec<Chain>) {
         label,
         with,
         without,
+        may_lose_direct_body,
     } in chains
     {
         let addrs = [&with, &without].map(|listener| envoy.addr_of(&listener.name));
@@ -357,6 +365,12 @@ async fn check(chains: Vec<Chain>) {
         tasks.spawn(async move {
             let mut faults = Vec::new();
             for (proto, path) in cases {
+                let has_trailers = path.ends_with("trailers") || path.ends_with("grpc");
+                if may_lose_direct_body && has_trailers && path.starts_with("/detached_direct/") {
+                    println!("left out on this Envoy: {label} {path}");
+                    continue;
+                }
+
                 // Only a large response in small buffers may fail without the module.
                 let may_overflow =
                     path.contains("large") && with.per_connection_buffer_limit_bytes.is_some();
@@ -404,10 +418,6 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
         {
             if *name == "ext_proc_duplex" && !is_behind && !takes_duplex_in_front {
                 println!("no full-duplex ext_proc in front: this Envoy has the bug envoy#45355");
-                continue;
-            }
-            if *name == "ext_proc_streamed" && !is_behind && matches!(minor, 37 | 38) {
-                println!("no streaming ext_proc in front: see docs/reference/limits.md");
                 continue;
             }
 
