@@ -23,7 +23,7 @@ pub enum Host {
 }
 
 /// One instance of the module.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Filter {
     pub name: String,
     pub host: Host,

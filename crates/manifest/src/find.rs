@@ -332,6 +332,7 @@ impl Manifest {
             }
         }
 
+        self.copy_shared_filters();
         mesh::apply_patches(&self.resources, &mut self.filters);
 
         self.readers = self

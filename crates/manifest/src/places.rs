@@ -1,38 +1,54 @@
 //! Tells where an instance of the module stands: in which chains, and in which resource.
 
+use std::collections::HashSet;
+
 use crate::filter::Filter;
 use crate::find::Manifest;
 use crate::node::Node;
 use crate::placed::NodeAtPath;
 
 impl Manifest {
-    /// Returns the index of each chain that has the instance, with its position there. Several
-    /// chains can load one instance by ECDS.
-    pub fn places(&self, instance: &Filter) -> Vec<(usize, usize)> {
-        let loads_by_ecds = |entry: &Node| {
-            entry.get("config_discovery").is_some()
-                && entry.text_field("name") == Some(&instance.name)
-        };
+    /// Copies each filter that several chains load by ECDS, so that each chain has an instance of
+    /// its own, as if the filter were written there.
+    pub(super) fn copy_shared_filters(&mut self) {
+        let mut taken: HashSet<_> = self.filters.iter().filter_map(|it| it.chain).collect();
+        let mut copies = Vec::new();
 
-        let Some((chain, place)) = instance.chain else {
-            return Vec::new();
-        };
-        let entry = self
-            .chains
-            .get(chain)
-            .and_then(|chain| chain.manager.list("http_filters").get(place));
-        if !entry.is_some_and(loads_by_ecds) {
-            return vec![(chain, place)];
-        }
-
-        let mut places = Vec::new();
-        for (index, chain) in self.chains.iter().enumerate() {
-            let entries = chain.manager.list("http_filters");
-            if let Some(place) = entries.iter().position(loads_by_ecds) {
-                places.push((index, place));
+        for filter in &self.filters {
+            for place in self.discovering_places(filter) {
+                if taken.insert(place) {
+                    copies.push(Filter {
+                        chain: Some(place),
+                        ..filter.clone()
+                    });
+                }
             }
         }
-        places
+        self.filters.extend(copies);
+    }
+
+    /// The index of each chain that loads the filter by ECDS, with the filter's position there.
+    fn discovering_places(&self, filter: &Filter) -> Vec<(usize, usize)> {
+        let loads_by_ecds = |entry: &Node| {
+            entry.get("config_discovery").is_some()
+                && entry.text_field("name") == Some(&filter.name)
+        };
+
+        let own_entry = filter.chain.and_then(|(chain, position)| {
+            let entries = self.chains.get(chain)?.manager.list("http_filters");
+            entries.get(position)
+        });
+        if !own_entry.is_some_and(loads_by_ecds) {
+            return Vec::new();
+        }
+
+        let chains = self.chains.iter().enumerate();
+        chains
+            .filter_map(|(index, chain)| {
+                let entries = chain.manager.list("http_filters");
+                Some((index, entries.iter().position(loads_by_ecds)?))
+            })
+            .collect()
     }
 
     /// The innermost Kubernetes resource that contains the instance.

@@ -28,6 +28,18 @@ pub struct Plugin {
     wide_maps: OnceLock<HashMap<usize, HashMap<String, usize>>>,
 }
 
+impl Clone for Plugin {
+    fn clone(&self) -> Self {
+        Self {
+            json: self.json.clone(),
+            tree: self.tree.clone(),
+            // Its keys are addresses in the original's tree.
+            wide_maps: OnceLock::new(),
+            ..*self
+        }
+    }
+}
+
 /// The fields by which a plugin configuration is recognised.
 pub const PLUGIN_FIELDS: [&str; 4] = ["store", "rules", "defaults", "role"];
 

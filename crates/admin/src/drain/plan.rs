@@ -235,14 +235,11 @@ impl Check<'_> {
 
 /// If the dump shows no filter, or not the place of each, any manager may have one.
 fn may_have_filter(manifest: &Manifest, manager: ConnectionManager<'_>) -> bool {
-    let is_here = |(chain, _): &(usize, usize)| {
-        ConnectionManager::from_index(manifest, *chain)
+    let is_here = |(chain, _): (usize, usize)| {
+        ConnectionManager::from_index(manifest, chain)
             .is_some_and(|other| other.path() == manager.path())
     };
 
-    manifest.filters.is_empty()
-        || manifest.filters.iter().any(|filter| {
-            let places = manifest.places(filter);
-            places.is_empty() || places.iter().any(is_here)
-        })
+    let mut filters = manifest.filters.iter();
+    manifest.filters.is_empty() || filters.any(|filter| filter.chain.is_none_or(is_here))
 }

@@ -40,6 +40,7 @@ mod route_patches;
 mod route_tables;
 mod scopes;
 mod sets;
+mod shared_filter;
 mod snapshots;
 mod spellings;
 mod statuses;

@@ -22,23 +22,8 @@ pub struct FilterPosition<'m> {
 impl<'m> FilterPosition<'m> {
     /// `None` if the files don't show the filter's chain.
     pub fn for_filter(manifest: &'m Manifest, filter: &Filter, config: &'m Config) -> Option<Self> {
-        Self::at(manifest, filter.chain?, config)
-    }
+        let (chain, index) = filter.chain?;
 
-    /// Lists the filter's positions. One that Envoy discovers can be in several chains.
-    pub fn all(manifest: &'m Manifest, filter: &Filter, config: &'m Config) -> Vec<Self> {
-        let places = manifest.places(filter).into_iter();
-        places
-            .filter_map(|place| Self::at(manifest, place, config))
-            .collect()
-    }
-
-    /// Takes one of [`Manifest::places`].
-    pub fn at(
-        manifest: &'m Manifest,
-        (chain, index): (usize, usize),
-        config: &'m Config,
-    ) -> Option<Self> {
         Some(Self {
             manifest,
             manager: ConnectionManager::from_index(manifest, chain)?,
@@ -97,7 +82,7 @@ impl<'m> FilterPosition<'m> {
     pub fn is_reader(self, entry: HttpFilter<'m>) -> bool {
         let readers = self.manifest.readers.iter();
         readers
-            .flat_map(|reader| Self::all(self.manifest, reader, self.config))
+            .filter_map(|reader| Self::for_filter(self.manifest, reader, self.config))
             .filter_map(Self::entry)
             .any(|reader| std::ptr::eq(reader.node(), entry.node()))
     }

@@ -32,19 +32,16 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     let mut listeners: Vec<Listener<'_>> = Listener::all(manifest).collect();
 
     for (filter, config) in loaded {
-        for (chain, _) in manifest.places(filter) {
-            let Some(manager) = ConnectionManager::from_index(manifest, chain) else {
-                continue;
-            };
+        let Some(manager) = ConnectionManager::containing(manifest, filter) else {
+            continue;
+        };
 
-            let protected = Backends::from_manager(manifest, manager, config);
-            rewrites::check(manifest, manager, config, &protected.clusters, report);
+        let protected = Backends::from_manager(manifest, manager, config);
+        rewrites::check(manifest, manager, config, &protected.clusters, report);
 
-            // Remove each reported manager, so that a second filter doesn't report it again.
-            unprotected
-                .retain(|other| !report_manager(manifest, *other, config, &protected, report));
-            listeners.retain(|listener| !report_tcp_proxy(*listener, &protected, report));
-        }
+        // Remove each reported manager, so that a second filter doesn't report it again.
+        unprotected.retain(|other| !report_manager(manifest, *other, config, &protected, report));
+        listeners.retain(|listener| !report_tcp_proxy(*listener, &protected, report));
     }
 }
 
@@ -56,7 +53,7 @@ fn unprotected_managers<'m>(
     let protected_chains: BTreeSet<usize> = manifest
         .filters
         .iter()
-        .flat_map(|filter| manifest.places(filter))
+        .filter_map(|filter| filter.chain)
         .map(|(chain, _)| chain)
         .collect();
 

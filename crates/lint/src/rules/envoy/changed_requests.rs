@@ -31,17 +31,19 @@ struct ChangedInput {
 /// Warns once of each filter in front that may change what the rules match, or take as the key, or
 /// fingerprint. A scope's header is meant to be set there.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    for position in FilterPosition::all(manifest, filter, config) {
-        let manager = position.manager;
-        let mut in_front = position.in_front();
-        // The transcoder has findings of its own.
-        in_front.retain(|entry| !entry.is_transcoder());
+    let Some(position) = FilterPosition::for_filter(manifest, filter, config) else {
+        return;
+    };
 
-        for effects in Effects::for_filters(manifest, manager, &in_front) {
-            check_filter(manager, &effects, config, report);
-        }
-        check_early_changes(manifest, manager, config, report);
+    let manager = position.manager;
+    let mut in_front = position.in_front();
+    // The transcoder has findings of its own.
+    in_front.retain(|entry| !entry.is_transcoder());
+
+    for effects in Effects::for_filters(manifest, manager, &in_front) {
+        check_filter(manager, &effects, config, report);
     }
+    check_early_changes(manifest, manager, config, report);
 }
 
 fn check_filter(

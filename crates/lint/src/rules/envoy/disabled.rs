@@ -13,14 +13,11 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
 
-    for position in FilterPosition::all(manifest, filter, config) {
-        let Some(entry) = position.entry() else {
-            continue;
-        };
-
-        if entry.is_disabled_by_default().value {
-            check_for_enabling_route(position, entry, report);
-        }
+    if let Some(position) = FilterPosition::for_filter(manifest, filter, config)
+        && let Some(entry) = position.entry()
+        && entry.is_disabled_by_default().value
+    {
+        check_for_enabling_route(position, entry, report);
     }
 }
 

@@ -20,19 +20,19 @@ use crate::report::Report;
 
 pub use self::mesh::check_envoy_gateway;
 
-/// Runs the gRPC checks for each chain that has the filter, or else for its mesh resources.
+/// Runs the gRPC checks for the filter's chain, or else for its mesh resources.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let positions = FilterPosition::all(manifest, filter, config);
-    for position in &positions {
-        refused::check(*position, report);
-        transcoder::check(*position, report);
+    let position = FilterPosition::for_filter(manifest, filter, config);
+    if let Some(position) = position {
+        refused::check(position, report);
+        transcoder::check(position, report);
     }
 
     if filter.host == Host::None || !config.protects_grpc() {
         return;
     }
 
-    for position in positions {
+    if let Some(position) = position {
         check_grpc_web(position, report);
         http2::check_routes(position, report);
         lua::check(filter, config, report, |rules| {

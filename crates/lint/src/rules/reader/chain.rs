@@ -17,14 +17,13 @@ pub fn position(
     reader: &Filter,
     filter: &Filter,
     config: &Config,
-    place: (usize, usize),
 ) -> Option<ReaderPosition> {
-    let (filter_chain, _) = place;
-    let mut reader_places = manifest.places(reader).into_iter();
-    let reader_place = reader_places.find(|(chain, _)| *chain == filter_chain)?;
+    if reader.chain?.0 != filter.chain?.0 {
+        return None;
+    }
 
-    let position = FilterPosition::at(manifest, place, config)?;
-    let reader_position = FilterPosition::at(manifest, reader_place, config)?;
+    let position = FilterPosition::for_filter(manifest, filter, config)?;
+    let reader_position = FilterPosition::for_filter(manifest, reader, config)?;
     let manager = position.manager;
     let reader_entry = reader_position.entry()?;
     let filter_entry = position.entry()?;

@@ -22,14 +22,11 @@ use crate::report::Report;
 
 const REFUSED: &str = "covered requests with a body are refused";
 
-/// A filter that uses a reader, at one of its places.
+/// A filter that uses a reader.
 struct ReaderUser<'m> {
     filter: &'m Filter,
     config: &'m Config,
     needs_body: bool,
-    /// The index of the chain, and the filter's position in it. `None` if the files don't show the
-    /// chain.
-    place: Option<(usize, usize)>,
     /// The index of each reader, and where that reader is relative to the filter.
     positions: Vec<(usize, ReaderPosition)>,
 }
@@ -76,7 +73,7 @@ impl ReaderUser<'_> {
     fn intended_reader(&self, serving: &BTreeSet<usize>) -> Option<&(usize, ReaderPosition)> {
         // A reader that serves another filter is not a misconfigured reader of this one.
         let serves_other_filter = |index: &usize, position: &ReaderPosition| {
-            self.place.is_none()
+            self.filter.chain.is_none()
                 && serving.contains(index)
                 && matches!(position, ReaderPosition::OtherTraffic(..))
         };
@@ -88,7 +85,7 @@ impl ReaderUser<'_> {
     }
 }
 
-/// Lists each place of each filter that uses a reader, with the positions of all readers to it.
+/// Lists each filter that uses a reader, with the positions of all readers to it.
 fn find_reader_users<'m>(
     manifest: &Manifest,
     loaded: &'m [(&'m Filter, Config)],
@@ -100,26 +97,17 @@ fn find_reader_users<'m>(
             continue;
         }
 
-        let mut places: Vec<_> = manifest.places(filter).into_iter().map(Some).collect();
-        if places.is_empty() {
-            places.push(None);
-        }
-
-        let needs_body = host_settings::rule_with_body(config).is_some();
-        for place in places {
-            let positions = hosted_readers(manifest)
-                .filter_map(|(index, reader)| {
-                    Some((index, position(manifest, reader, filter, config, place)?))
-                })
-                .collect();
-            users.push(ReaderUser {
-                filter,
-                config,
-                needs_body,
-                place,
-                positions,
-            });
-        }
+        let positions = hosted_readers(manifest)
+            .filter_map(|(index, reader)| {
+                Some((index, position(manifest, reader, filter, config)?))
+            })
+            .collect();
+        users.push(ReaderUser {
+            filter,
+            config,
+            needs_body: host_settings::rule_with_body(config).is_some(),
+            positions,
+        });
     }
 
     users
@@ -147,10 +135,9 @@ fn position(
     reader: &Filter,
     filter: &Filter,
     config: &Config,
-    place: Option<(usize, usize)>,
 ) -> Option<ReaderPosition> {
-    if let Some(place) = place {
-        return chain::position(manifest, reader, filter, config, place);
+    if filter.chain.is_some() {
+        return chain::position(manifest, reader, filter, config);
     }
 
     let loaders =
@@ -222,18 +209,18 @@ fn report_missing(manifest: &Manifest, user: &ReaderUser<'_>, report: &mut Repor
     const CODE: Code = Code::ReaderMissing;
     const ADVICE: &str = "load the module once more right in front of the filter, with the configuration {\"role\": \"body_reader\"}";
 
-    let ReaderUser { filter, place, .. } = user;
+    let filter = user.filter;
     let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
-    let uncertainty = match place {
-        Some(place) => {
-            FilterPosition::at(manifest, *place, user.config).and_then(chain::uncertainty)
-        }
+    let uncertainty = match FilterPosition::for_filter(manifest, filter, user.config) {
+        Some(position) => chain::uncertainty(position),
         // A route gets the `wasm` list of one policy only.
         None if filter.host == Host::EnvoyGateway => None,
         None => Some("it is a resource of its own, which may be in another file".to_owned()),
     };
 
-    let chain = place.and_then(|(chain, _)| manifest.chains.get(chain));
+    let chain = filter
+        .chain
+        .and_then(|(chain, _)| manifest.chains.get(chain));
     let listener = chain.and_then(|chain| chain.listener.as_ref());
     let within = listener
         .map(|listener| format!(" in the listener {}", listener.name()))
