@@ -38,11 +38,11 @@ class Cases(Losses, Restarts):
         expect(ended.returncode != 0 and words in ended.stderr, f"expected the refusal {words!r}, got {ended.stderr!r}")
         self.report("the install refuses, and names", words)
 
-    def check_failed_job(self):
-        ended = self.shell.attempt(self.upgrade("--set filter.defaults.record_tll=1h"))
-        expect(ended.returncode != 0 and "record_tll" in ended.stdout + ended.stderr, f"Helm doesn't print the finding: {ended}")
+    def check_failed_job(self, case: str, flags: str, finding: str) -> None:
+        ended = self.shell.attempt(self.upgrade(flags))
+        expect(ended.returncode != 0 and finding in ended.stdout + ended.stderr, f"Helm doesn't print the finding: {ended}")
         self.run(self.upgrade())
-        self.report("a misspelt setting", "the upgrade fails, and prints the finding")
+        self.report(case, "the upgrade fails, and prints the finding")
 
     def check_first_install_refuses(self, words, manifests):
         self.shell.apply(manifests)

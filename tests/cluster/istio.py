@@ -11,6 +11,7 @@ from shell import block, expect, until
 from stale import Stale
 
 SHORT_TRIES = '[ { "op": "replace", "path": "/spec/http/0/retries/perTryTimeout", "value": "1s" } ]'
+COPIED_STATUSES = "--set-json filter.defaults.release_statuses=[401,407,408,421,425,429,501,503]"
 LATER_FILTER = """
 apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
@@ -174,6 +175,7 @@ class Sidecar(Istio):
         self.follow_guide("sidecar-values", ["sidecar-pods"])
         self.check_refusal(f"Service {self.namespace}/undeclared", manifests=UNDECLARED_PORT)
         self.check_refusal(f"EnvoyFilter {self.namespace}/audit", manifests=LATER_FILTER)
+        self.check_failed_job("the default release_statuses of 0.11.0, copied", COPIED_STATUSES, "slow-release")
         self.check_the_table()
         self.check_identity()
         self.check_trace_and_log()
@@ -391,7 +393,7 @@ class GatewayApi(Istio):
         self.check_routes()
         self.check_detached("http://shop-istio", "HTTP, beside HTTPS")
         self.check_sidecars_behind()
-        self.check_failed_job()
+        self.check_failed_job("a misspelt setting", "--set filter.defaults.record_tll=1h", "record_tll")
         with self.retrying_route():
             self.check_later_retry("the route gets a retry", has_try_timeout=False)
             self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
