@@ -72,9 +72,10 @@ pub fn load(
         }
     };
 
-    report
-        .filters
-        .push(FilterSummary::new(filter, config.as_ref()));
+    if !filter.is_copy {
+        let summary = FilterSummary::new(filter, config.as_ref());
+        report.filters.push(summary);
+    }
     config
 }
 

@@ -35,6 +35,9 @@ pub struct Filter {
     pub plugin: Plugin,
     /// The index of the chain in the manifest, and the position in that chain.
     pub chain: Option<(usize, usize)>,
+    /// Whether this is a further chain's instance of a filter that several load by ECDS. It has the
+    /// `path` of the first.
+    pub is_copy: bool,
     /// The EnvoyFilter patch operation that inserts the filter, and its line.
     pub insertion: Option<(String, Span)>,
     /// The `ExtensionWithMatcher` around the filter.
@@ -58,6 +61,7 @@ impl Filter {
             settings,
             plugin,
             chain: None,
+            is_copy: false,
             insertion: None,
             matcher: None,
         }

@@ -19,6 +19,7 @@ impl Manifest {
                 if taken.insert(place) {
                     copies.push(Filter {
                         chain: Some(place),
+                        is_copy: true,
                         ..filter.clone()
                     });
                 }

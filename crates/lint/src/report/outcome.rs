@@ -114,7 +114,7 @@ impl Outcome {
             }
         }
 
-        for reader in &group.manifest.readers {
+        for reader in group.manifest.readers.iter().filter(|it| !it.is_copy) {
             if let Some(file) = home_file(&reader.path) {
                 self.update_file(file, |file| file.body_readers += 1);
             }

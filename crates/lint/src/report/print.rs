@@ -91,9 +91,10 @@ fn number_with_noun(number: usize, noun: &str) -> String {
 
 /// Lists what was checked, such as `2 files` and `1 filter`, for the last line.
 fn list_checked(set: &Set, outcome: &Outcome) -> Vec<String> {
+    let filters = set.filters().filter(|found| !found.filter.is_copy);
     let mut counts = vec![
         number_with_noun(set.files.len() - set.unreadable.len(), "file"),
-        number_with_noun(set.filters().count(), "filter"),
+        number_with_noun(filters.count(), "filter"),
     ];
 
     let body_readers = outcome.files.iter().map(|file| file.body_readers).sum();

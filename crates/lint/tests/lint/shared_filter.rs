@@ -41,7 +41,12 @@ fn listener(port: u16, edit: Edit) -> Value {
 }
 
 /// Envoy's `/config_dump`, with an edit of each listener's connection manager.
-fn dump([first, second]: [Edit; 2]) -> String {
+fn dump(edits: &[Edit]) -> String {
+    let listeners = Vec::from_iter(
+        (10000..)
+            .zip(edits)
+            .map(|(port, edit)| listener(port, *edit)),
+    );
     let rule = json!({ "name": "payments", "scope": "shared", "match": { "methods": ["POST"], "path": { "prefix": "/pay" } } });
     let plugin = json!({ "store": { "shared_data": {} }, "rules": [rule] });
     let wasm = json!({ "@type": format!("{HTTP}.wasm.v3.Wasm"), "config": {
@@ -54,7 +59,7 @@ fn dump([first, second]: [Edit; 2]) -> String {
 
     json!({ "configs": [{
         "@type": "type.googleapis.com/envoy.admin.v3.ListenersConfigDump",
-        "static_listeners": [listener(10000, first), listener(10001, second)],
+        "static_listeners": listeners,
     }, {
         "@type": "type.googleapis.com/envoy.admin.v3.EcdsConfigDump",
         "ecds_filters": [{ "ecds_filter": {
@@ -97,7 +102,7 @@ fn a_mistake_is_found_in_each_chain() {
         }),
     ];
     let folder = Scratch::new();
-    let found = |edits| codes(Check::new([folder.put("dump.json", &dump(edits))]));
+    let found = |edits: [Edit; 2]| codes(Check::new([folder.put("dump.json", &dump(&edits))]));
 
     for (code, mistake) in mistakes {
         assert!(!found([unchanged, unchanged]).contains(code), "{code}");
@@ -114,9 +119,9 @@ fn an_unsafe_change_is_found_in_each_chain() {
         manager["http_filters"].as_array_mut().unwrap().remove(0);
     };
     let folder = Scratch::new();
-    let old = folder.put("old.json", &dump([unchanged, unchanged]));
-    let added_by_comparison = |edits| {
-        let new = folder.put("new.json", &dump(edits));
+    let old = folder.put("old.json", &dump(&[unchanged, unchanged]));
+    let added_by_comparison = |edits: [Edit; 2]| {
+        let new = folder.put("new.json", &dump(&edits));
         &codes(Check::new([&new]).against(&old)) - &codes(Check::new([&new]))
     };
 
@@ -125,4 +130,25 @@ fn an_unsafe_change_is_found_in_each_chain() {
     let in_first = added_by_comparison([removal, unchanged]);
     assert!(!in_first.is_empty());
     assert_eq!(added_by_comparison([unchanged, removal]), in_first);
+}
+
+#[test]
+fn the_filter_counts_as_one() {
+    let folder = Scratch::new();
+    let one = folder.put("one.json", &dump(&[unchanged]));
+    let two = folder.put("two.json", &dump(&[unchanged, unchanged]));
+
+    let summary = Check::new([&two]).run().out;
+    assert!(summary.contains("found 1 filter"), "{summary}");
+    assert!(summary.contains("Checked 1 file, 1 filter"), "{summary}");
+
+    let other_scope =
+        dump(&[unchanged, unchanged]).replace(r#"\"shared\""#, r#"[{\"header\":\"x-a\"}]"#);
+    let other_scope = folder.put("other-scope.json", &other_scope);
+    let after_change = codes(Check::new([other_scope]).against(&one));
+    assert!(after_change.contains("changed-scope"), "{after_change:?}");
+
+    for found in [after_change, codes(Check::new([&one]).against(&two))] {
+        assert!(!found.contains("not-compared"), "{found:?}");
+    }
 }

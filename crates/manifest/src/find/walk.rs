@@ -241,6 +241,7 @@ fn parse_filter(
         settings: settings.clone(),
         plugin,
         chain: ancestors.chain.zip(ancestors.position_in_chain),
+        is_copy: false,
         insertion: ancestors.insertion(),
         matcher: ancestors.matcher.cloned(),
     })

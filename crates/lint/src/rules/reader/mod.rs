@@ -59,9 +59,15 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
 
     // A filter whose configuration has an error may be the one that uses a reader.
     let are_all_loaded = loaded.len() == manifest.filters.len();
-    for (index, reader) in hosted_readers(manifest) {
+    // A reader that several chains load by ECDS is needed if one of them uses it.
+    let used_paths: BTreeSet<&String> = used
+        .into_iter()
+        .filter_map(|index| Some(&manifest.readers.get(index)?.path))
+        .collect();
+
+    for (_, reader) in hosted_readers(manifest) {
         host_settings::check_reader(manifest, reader, report);
-        if are_all_loaded && !used.contains(&index) {
+        if are_all_loaded && !used_paths.contains(&reader.path) {
             report_unused(reader, report);
         }
     }

@@ -145,9 +145,9 @@ fn warn_of_unpaired_new(
     pairs: &BTreeSet<Pair>,
     reports: &mut [Report],
 ) {
-    let replacing: BTreeSet<usize> = pairs.iter().map(|pair| pair.new).collect();
-    for (index, instance) in new.iter().enumerate() {
-        if replacing.contains(&index) || is_harmless_copy(instance, old) {
+    let replacing = sources(new, pairs.iter().map(|pair| pair.new));
+    for instance in new {
+        if replacing.contains(&instance.source()) || is_harmless_copy(instance, old) {
             continue;
         }
         let Some(report) = reports.get_mut(instance.group) else {
@@ -189,9 +189,9 @@ fn warn_of_unpaired_old(
     removed: &BTreeSet<usize>,
     report: &mut Report,
 ) {
-    let replaced: BTreeSet<usize> = pairs.iter().map(|pair| pair.old).collect();
+    let replaced = sources(old, pairs.iter().map(|pair| pair.old));
     for (index, instance) in old.iter().enumerate() {
-        if replaced.contains(&index) || removed.contains(&index) {
+        if replaced.contains(&instance.source()) || removed.contains(&index) {
             continue;
         }
 
@@ -209,6 +209,15 @@ fn warn_of_unpaired_old(
     }
 }
 
+fn sources<'a>(
+    instances: &[Instance<'a>],
+    indexes: impl Iterator<Item = usize>,
+) -> BTreeSet<(usize, &'a str)> {
+    indexes
+        .filter_map(|index| Some(instances.get(index)?.source()))
+        .collect()
+}
+
 fn instances(set: &Set) -> Vec<Instance<'_>> {
     let mut listeners: BTreeMap<(usize, &str), Rc<Chains>> = BTreeMap::new();
 
@@ -224,7 +233,12 @@ fn instances(set: &Set) -> Vec<Instance<'_>> {
         .collect()
 }
 
-impl Instance<'_> {
+impl<'a> Instance<'a> {
+    /// Its group and its path. The chains that load one filter by ECDS have the same.
+    fn source(&self) -> (usize, &'a str) {
+        (self.group, &self.filter.path)
+    }
+
     fn title(&self) -> String {
         match self.filter.name.as_str() {
             "" => format!("the configuration in {}", self.file),
