@@ -11,7 +11,11 @@ impl Manifest {
     /// Copies each filter that several chains load by ECDS, so that each chain has an instance of
     /// its own, as if the filter were written there.
     pub(super) fn copy_shared_filters(&mut self) {
-        let mut taken: HashSet<_> = self.filters.iter().filter_map(|it| it.chain).collect();
+        let mut taken: HashSet<_> = self
+            .filters
+            .iter()
+            .filter_map(|filter| filter.chain)
+            .collect();
         let mut copies = Vec::new();
 
         for filter in &self.filters {

@@ -114,7 +114,8 @@ impl Outcome {
             }
         }
 
-        for reader in group.manifest.readers.iter().filter(|it| !it.is_copy) {
+        let readers = group.manifest.readers.iter();
+        for reader in readers.filter(|reader| !reader.is_copy) {
             if let Some(file) = home_file(&reader.path) {
                 self.update_file(file, |file| file.body_readers += 1);
             }
