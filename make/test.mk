@@ -26,7 +26,7 @@ WITH_NATIVE_HOOKS := ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/test-ho
 with_precompiled = ENVOY_PATH=$$(scripts/precompiled_envoy.py "$(IDEMPOTENCY_WASM)" $(1))
 WITH_PRECOMPILED := $(call with_precompiled)
 WITH_PRECOMPILED_HOOKS := $(call with_precompiled,"$(IDEMPOTENCY_TEST_WASM)")
-RELEASED_MODULE := $(CURDIR)/target/released/0.11.0/idempotency.wasm
+RELEASED_MODULE := $(CURDIR)/target/released/0.12.0/idempotency.wasm
 WITH_PRECOMPILED_RELEASE := $(call with_precompiled,"$(RELEASED_MODULE)")
 # Tests that wait for processes leave cores idle, so two of them run for each core.
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc 2>/dev/null || echo 1) * 2)))
@@ -49,20 +49,19 @@ cluster-test: ## follow the guides on a cluster with Istio or Envoy Gateway; CON
 	@python3 -B tests/cluster/main.py --context '$(CONTEXT)' --images '$(or $(IMAGES),dist/images)' \
 	    $(if $(ONLY_SOME_CASES),,--released '$(or $(RELEASED),$(RELEASED_IMAGES))') $(ARGS)
 
-# The chart and the images of 0.11.0. They are built outside the checkout, whose .cargo/config.toml Cargo would apply.
-RELEASED_IMAGES := target/released-images-0.11.0
+# The chart and the images of 0.12.0. They are built outside the checkout, whose .cargo/config.toml Cargo would apply.
+RELEASED_IMAGES := target/released-images-0.12.0
 $(RELEASED_IMAGES):
-	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; git archive 27851234 | tar --extract --directory "$$source"; \
+	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; git archive 9daf6dd6 | tar --extract --directory "$$source"; \
 	env -u IDEMPOTENCY_MODULE -u MAKEFLAGS make -C "$$source" images; mkdir -p target; mv "$$source/dist/images" $@
 
-# The released module lets the router retry under the chart's default values, so that test of the mesh is left out.
 .PHONY: compat
 compat: compat-tools setup build ## run the newest release beside today's build, upgrade it, and roll back
 	@scripts/require.sh curl
 	@scripts/build-releases.sh
 	@$(WITH_PRECOMPILED_RELEASE) $(CARGO_TEST) --test compat -- $(ARGS)
 	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASE) TRANSITIONS_OLD_MODULE=$(RELEASED_MODULE) $(TRANSITIONS))
-	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASE) IDEMPOTENCY_WASM=$(RELEASED_MODULE) $(CARGO_TEST) --test mesh -- backstop:: losses:: --skip dry_run:: --skip with_the_default_values)
+	@$(if $(ARGS),,$(WITH_PRECOMPILED_RELEASE) IDEMPOTENCY_WASM=$(RELEASED_MODULE) $(CARGO_TEST) --test mesh -- backstop:: losses:: --skip dry_run::)
 
 ##@ Test for longer
 

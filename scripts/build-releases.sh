@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-version=0.11.0
-commit=278512349045eec3bf35febb5dc5d91d1e808f8e
+version=0.12.0
+commit=9daf6dd669fe5d313c09b5efb381edb8e5803b65
 out="$PWD/target/released/$version"
 built="$PWD/target/released/build"
 

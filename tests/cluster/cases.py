@@ -17,8 +17,8 @@ from shell import expect, until
 
 # The VM of the old module may end before its execution does.
 CUT_OFF = ("424, ran 1", "424, ran 0")
-# The commit of 0.11.0, as in make/test.mk.
-RELEASED = "27851234"
+# The commit of 0.12.0, as in make/test.mk.
+RELEASED = "9daf6dd6"
 HELD_CONNECTIONS = 20
 # At each moment, some of these are running.
 WITH_SLOW = [*QUICK * 2, {"delay": 3}]
@@ -219,7 +219,7 @@ class Cases(Losses, Restarts):
         return statuses == [201] * 10
 
     def check_update(self, values, upgrade, roll_back_module, settle=lambda: None):
-        """Installs 0.11.0 with its `values`, calls `upgrade`, and rolls back the module and then the store. No payment may be lost."""
+        """Installs 0.12.0 with its `values`, calls `upgrade`, and rolls back the module and then the store. No payment may be lost."""
         self.shell.write("values.yaml", values)
         released = f"--set registry={self.settings.registry}/released"
         self.run(f"helm install idempotency {self.settings.released_chart} -f values.yaml {released} --set enabled=false --wait")
@@ -231,16 +231,16 @@ class Cases(Losses, Restarts):
 
         def still_replays():
             answer = self.send(key=key)
-            expect((answer["status"], answer["body"], answer["runs"]) == (201, first["body"], 1), f"a record of 0.11.0: {answer}")
+            expect((answer["status"], answer["body"], answer["runs"]) == (201, first["body"], 1), f"a record of 0.12.0: {answer}")
             answer = self.after_a_timeout()
             expect((answer["status"], answer["runs"]) == (201, 1), f"a client that timed out: {answer}")
 
-        with self.load("an upgrade from 0.11.0", WITH_SLOW, after=50):
+        with self.load("an upgrade from 0.12.0", WITH_SLOW, after=50):
             upgrade()
             settle()
         self.run("helm test idempotency --logs")
         still_replays()
-        with self.load("a rollback to 0.11.0", WITH_SLOW, after=50):
+        with self.load("a rollback to 0.12.0", WITH_SLOW, after=50):
             roll_back_module()
             self.run("helm rollback idempotency 2 --wait")
             settle()

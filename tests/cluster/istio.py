@@ -128,7 +128,7 @@ class Istio(Stale):
         self.check_removal(f"PROXIES={self.proxies}\n" + self.own_step("restart"))
 
     def check_update_with_old_pods(self, values, pods):
-        """The chart changes while the pods load the module of 0.11.0. The arguments name blocks of the guide."""
+        """The chart changes while the pods load the module of 0.12.0. The arguments name blocks of the guide."""
         settings = self.settings
         new_pods = "".join(self.guide(name) for name in [*pods, self.patch_block])
         old_pods = new_pods.replace(f"{settings.registry}/", f"{settings.registry}/released/")
@@ -175,7 +175,7 @@ class Sidecar(Istio):
         self.follow_guide("sidecar-values", ["sidecar-pods"])
         self.check_refusal(f"Service {self.namespace}/undeclared", manifests=UNDECLARED_PORT)
         self.check_refusal(f"EnvoyFilter {self.namespace}/audit", manifests=LATER_FILTER)
-        self.check_failed_job("the default release_statuses of 0.11.0, copied", COPIED_STATUSES, "slow-release")
+        self.check_failed_job("release_statuses that list 503 and 408", COPIED_STATUSES, "slow-release")
         self.check_the_table()
         self.check_identity()
         self.check_trace_and_log()

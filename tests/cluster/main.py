@@ -113,7 +113,7 @@ def main():
     parser.add_argument("--context", required=True)
     parser.add_argument("--images", type=pathlib.Path, required=True, help="what `make images` has built")
     extent = parser.add_mutually_exclusive_group(required=True)
-    extent.add_argument("--released", type=pathlib.Path, help="the same of 0.11.0")
+    extent.add_argument("--released", type=pathlib.Path, help="the same of 0.12.0")
     extent.add_argument("--only", choices=["restarts"], help="only the guide's installation, and the restarts of the service")
     parser.add_argument("targets", nargs="*", help=f"of {', '.join(TARGETS)}; by default all that the cluster has")
     arguments = parser.parse_args()

@@ -10,9 +10,9 @@ use testkit::files::project;
 use testkit::{Envoy, FakeService, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text};
 
 /// The releases whose stored data must open.
-pub const VERSIONS: [&str; 11] = [
+pub const VERSIONS: [&str; 12] = [
     "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0",
-    "0.11.0",
+    "0.11.0", "0.12.0",
 ];
 /// The only release whose interface is pinned, and the only one that is built.
 pub const NEWEST: &str = VERSIONS[VERSIONS.len() - 1];

@@ -15,48 +15,7 @@ struct Change {
     reason: &'static str,
 }
 
-const fn unused_target(facts: &'static str) -> Change {
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["project"],
-        facts,
-        reason: "neither the users' pages, CI nor a release calls this target",
-    }
-}
-
 const CHANGES: &[Change] = &[
-    unused_target("make book-test"),
-    unused_target("make browser-test"),
-    unused_target("make callgrind"),
-    unused_target("make check-config"),
-    unused_target("make cli-test"),
-    unused_target("make e2e"),
-    unused_target("make model"),
-    unused_target("make native-test"),
-    unused_target("make overload"),
-    unused_target("make run-cluster"),
-    unused_target("make run-redis"),
-    unused_target("make test-mesh"),
-    unused_target("make transitions"),
-    unused_target("make unit"),
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["project"],
-        facts: "deploy/compose.yaml",
-        reason: "that demo stopped Envoy without a drain, and the root's compose.yaml replaces it",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["project"],
-        facts: "deploy/envoy.yaml",
-        reason: "that demo stopped Envoy without a drain, and the root's compose.yaml replaces it",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["project"],
-        facts: "deploy/payments.py",
-        reason: "that demo stopped Envoy without a drain, and the root's compose.yaml replaces it",
-    },
     Change {
         releases: &["0.1.0"],
         fixtures: &["requests"],
@@ -68,66 +27,6 @@ const CHANGES: &[Change] = &[
         fixtures: &["notes-read", "notes-sqlite-read", "notes-postgres-read"],
         facts: "another scope: ",
         reason: "`run` refuses to start with a changed scope, because retries would run again",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["defaults"],
-        facts: r#".rules[].on_abandoned is "takeover""#,
-        reason: "it is `retain`, because a takeover repeats a payment that a crash has interrupted",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["defaults"],
-        facts: ".rules[].release_statuses is ",
-        reason: "no list equals the default, which releases 503 and 408 only if they are prompt",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["flags"],
-        facts: "envoy-snippet --socket ",
-        reason: "it had no effect",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["output-files"],
-        facts: "snippet old.json: ",
-        reason: "the manual names the command only `envoy-snippet`",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["program"],
-        facts: "payments keeps a failure for 86400s",
-        reason: "`failed_ttl` follows a longer `record_ttl`, or a late retry would run again",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["codes"],
-        facts: "--allow redis-link-old: ",
-        reason: "the module refuses the role `request_end_hold`, which no shipped file has",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["configurations"],
-        facts: "fuzz/corpus/config/role is free of ",
-        reason: "the module refuses the role `request_end_hold`, which no shipped file has",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["configurations"],
-        facts: "fuzz/corpus/config/leading_line_feed is free of ",
-        reason: "the module refuses the role `request_end_hold`, which no shipped file has",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["configurations"],
-        facts: "fuzz/corpus/config/redis_limits is free of ",
-        reason: "`near_cache` and `max_in_flight_batches` had no effect, and are refused",
-    },
-    Change {
-        releases: &["0.11.0"],
-        fixtures: &["configurations"],
-        facts: "tests/config/warn_obsolete.json is free of ",
-        reason: "`near_cache` and `max_in_flight_batches` had no effect, and are refused",
     },
 ];
 

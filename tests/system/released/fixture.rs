@@ -1,6 +1,6 @@
 //! Records fixtures with a release, and compares today's behaviour with them.
 //!
-//! Each fixture is a file in a release's folder, such as `0.11.0/flags.txt`. It is recorded once
+//! Each fixture is a file in a release's folder, such as `0.12.0/flags.txt`. It is recorded once
 //! with the built release, and committed, so the usual tests need no old build.
 
 use std::collections::BTreeSet;

@@ -184,6 +184,11 @@ async fn the_table_and_the_outbox_of_0_11_0_open_whole_with_their_trailers() {
     open_whole_with_trailers("0.11.0").await;
 }
 
+#[tokio::test]
+async fn the_table_and_the_outbox_of_0_12_0_open_whole_with_their_trailers() {
+    open_whole_with_trailers("0.12.0").await;
+}
+
 async fn open_whole_with_trailers(version: &'static str) {
     let mut table = open_whole(version).await;
     // The release gave trailers to every second completed record that has a body.

@@ -26,12 +26,16 @@ enum Retries {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_gateway_releases_what_todays_sidecar_has_not_sent() {
-    assert_retries_run_once(PEER, Build::Today, Retries::None).await;
+    for retries in [Retries::None, Retries::OfTheGuide] {
+        assert_retries_run_once(PEER, Build::Today, retries).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn todays_gateway_releases_what_a_released_sidecar_has_not_sent() {
-    assert_retries_run_once(Build::Today, PEER, Retries::None).await;
+    for retries in [Retries::None, Retries::OfTheGuide] {
+        assert_retries_run_once(Build::Today, PEER, retries).await;
+    }
 }
 
 /// After retries, only the checksums in today's 503 prove that nothing was sent.
@@ -66,7 +70,7 @@ async fn assert_retries_run_once(outer: Build, inner: Build, sidecar_retries: Re
         sidecar
             .admin_post(&format!("/runtime_modify?{key}=100"))
             .await;
-        // The second round finds the pause known, so today's sidecar doesn't try most of it.
+        // The second round finds the pause known, so the sidecar doesn't try most of it.
         refused.extend(send_in_vain(&gateway).await);
         refused.extend(send_in_vain(&gateway).await);
         sidecar.admin_post(&format!("/runtime_modify?{key}=")).await;

@@ -549,3 +549,26 @@ async fn the_sealed_compact_records_of_0_11_0_are_read_with_their_labels() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_records_of_0_12_0_are_read_with_their_labels() {
+    assert_records_open("0.12.0", "records", labelled).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sealed_records_of_0_12_0_are_read_with_their_labels() {
+    assert_records_open("0.12.0", "sealed", |plugin| sealing(labelled(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_compact_records_of_0_12_0_are_read_with_their_labels() {
+    assert_records_open("0.12.0", "compact", |plugin| compact(labelled(plugin))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sealed_compact_records_of_0_12_0_are_read_with_their_labels() {
+    assert_records_open("0.12.0", "compact-sealed", |plugin| {
+        compact(sealing(labelled(plugin)))
+    })
+    .await;
+}

@@ -289,3 +289,21 @@ async fn the_sealed_trailers_of_0_11_0_are_read_as_in_that_release() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trailers_in_hashes_of_0_12_0_are_read_as_in_that_release() {
+    assert_responses_open("0.12.0", "trailers", identity).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trailers_in_compact_records_of_0_12_0_are_read_as_in_that_release() {
+    assert_responses_open("0.12.0", "trailers-compact", compact).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sealed_trailers_of_0_12_0_are_read_as_in_that_release() {
+    assert_responses_open("0.12.0", "trailers-sealed", |plugin| {
+        compact(sealing(plugin))
+    })
+    .await;
+}

@@ -41,9 +41,12 @@ struct LegacySetup {
 impl LegacySetup {
     async fn new(version: &'static str, store: &str) -> Self {
         let init = async |build| {
-            let line =
-                "init --upstream http://127.0.0.1:3000 --labels method,path,key,caller,error -";
-            command(build, Path::new("/"), line).text.into_bytes()
+            let line = "init --upstream http://127.0.0.1:3000 --scope header:x-account-id \
+                        --labels method,path,key,caller,error -";
+            let output = command(build, Path::new("/"), line);
+
+            assert_eq!(output.code, 0, "{line}");
+            output.text.into_bytes()
         };
         let config = read(fixture_file(version, "idempotency.yaml", init).await);
         let folder = tempfile::tempdir().unwrap();
@@ -237,6 +240,11 @@ async fn the_file_of_0_11_0_is_read_as_in_that_release() {
     assert_file_opens("0.11.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_0_12_0_is_read_as_in_that_release() {
+    assert_file_opens("0.12.0").await;
+}
+
 async fn assert_file_opens(version: &'static str) {
     const FILE: &str = "records.db";
     let record = async |build| {
@@ -297,6 +305,11 @@ mod postgres {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_dump_of_0_11_0_is_read_as_in_that_release() {
         assert_dump_opens("0.11.0").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_dump_of_0_12_0_is_read_as_in_that_release() {
+        assert_dump_opens("0.12.0").await;
     }
 
     async fn assert_dump_opens(version: &'static str) {

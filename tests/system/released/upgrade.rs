@@ -153,14 +153,10 @@ async fn assert_nothing_runs_twice(service: &FakeService, start: impl AsyncFn(St
     }
 }
 
-/// Starts the release's `envoy/redis.yaml` with a rule that leaves both settings to their defaults,
-/// until the rollback writes them out.
+/// Starts the release's `envoy/redis.yaml` with a rule that leaves `on_abandoned` and `failed_ttl` to
+/// their defaults.
 async fn start_own_file(stage: Stage, redis: &Redis, service: &FakeService) -> Proxy {
-    let mut rule = json!({"lock_ttl": "5s", "record_ttl": "72h"});
-    if stage == Stage::RolledBack {
-        rule["on_abandoned"] = json!("retain");
-        rule["failed_ttl"] = json!("72h");
-    }
+    let rule = json!({"lock_ttl": "5s", "record_ttl": "72h"});
 
     let bootstrap = PEER.bootstrap("envoy/redis.yaml", stage.build(), service);
     let envoy = start_linked(bootstrap, &plugin_with(rule), Pace::STEADY, redis.addr()).await;
@@ -205,7 +201,7 @@ fn command_in(folder: &Path, build: Build, line: &str) -> Command {
     command
 }
 
-/// The flags that `run` and `init` both require.
+/// The flags that `run` requires.
 fn required_flags(service: &FakeService) -> String {
     format!(
         "--upstream {} --listen 127.0.0.1:0 --scope header:x-account-id",
@@ -225,42 +221,13 @@ async fn start_run(folder: &Path, build: Build, flags: &str) -> Proxy {
     Proxy::Run(process, addr.unwrap())
 }
 
-/// Writes the file that replaces today's flags, and starts the release on it.
-async fn roll_back_flags(folder: &Path, flags: &str) -> Proxy {
-    process::run(&mut command_in(
-        folder,
-        Build::Today,
-        &format!("init {flags}"),
-    ));
-
-    let file = folder.join("idempotency.yaml");
-    let settings = edit(&read(&file), "  transparent: true\n", "");
-    let fingerprint = line_of(&settings, "fingerprint");
-    let settings = edit(&settings, fingerprint, "  fingerprint: { authority: host }");
-    std::fs::write(file, settings).unwrap();
-
-    start_run(folder, PEER, "").await
-}
-
-/// The line that has this setting of a section.
-fn line_of<'a>(settings: &'a str, name: &str) -> &'a str {
-    let start = format!("  {name}: ");
-    settings
-        .lines()
-        .find(|line| line.starts_with(&start))
-        .unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn run_with_flags_and_a_store_runs_nothing_twice() {
     let (folder, service) = (Scratch::new(), FakeService::start().await);
 
     let flags = format!("{} --store records.db", required_flags(&service));
 
-    let start = async |stage: Stage| match stage {
-        Stage::Released | Stage::Upgraded => start_run(folder.path(), stage.build(), &flags).await,
-        Stage::RolledBack => roll_back_flags(folder.path(), &flags).await,
-    };
+    let start = async |stage: Stage| start_run(folder.path(), stage.build(), &flags).await;
     assert_nothing_runs_twice(&service, start).await;
 }
 
@@ -273,7 +240,7 @@ async fn a_rollback_finds_the_records_in_the_file_that_run_has_chosen() {
     payments.send_put(&today).await;
     payments.send_and_kill(today).await;
 
-    let rolled_back = roll_back_flags(folder.path(), &flags).await;
+    let rolled_back = start_run(folder.path(), PEER, &flags).await;
     payments.send_put(&rolled_back).await;
     payments.assert_none_runs_again(&rolled_back).await;
 }
@@ -340,11 +307,9 @@ impl Guide {
 }
 
 /// Follows the release's guide for one's own Envoy. After that, each version only runs its own
-/// `protect` and `run` on those files, which have both settings written out.
+/// `protect` and `run` on those files.
 async fn assert_the_guides_files_run_nothing_twice(store: &str, store_service: Option<&Port>) {
-    let (guide, admin) = (Guide::init(PEER, store, store_service).await, Port::new());
-    guide.edit("127.0.0.1:9901", &admin.addr().to_string());
-    guide.edit("mode: shadow", "mode: enforce");
+    let guide = Guide::init(PEER, store, store_service).await;
 
     let start = async |stage: Stage| guide.protect_and_run(stage.build()).await;
     assert_nothing_runs_twice(&guide.service, start).await;
@@ -368,21 +333,13 @@ mod postgres {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn files_with_a_token_and_a_socket_can_be_rolled_back() {
-        let (server, store_service, admin) = (Postgres::start(), Port::new(), Port::new());
+    async fn the_files_of_todays_init_can_be_rolled_back() {
+        let (server, store_service) = (Postgres::start(), Port::new());
         let guide = Guide::init(Build::Today, &server.url(), Some(&store_service)).await;
         let mut payments = Payments::to(&guide.service);
         let today = guide.protect_and_run(Build::Today).await;
         payments.send_put(&today).await;
         payments.send_and_kill(today).await;
-
-        let settings = guide.settings();
-        guide.edit(line_of(&settings, "store_token_file"), "");
-        guide.edit(
-            line_of(&settings, "admin"),
-            &format!("  admin: {}", admin.addr()),
-        );
-        guide.protect(Build::Today);
 
         let rolled_back = guide.protect_and_run(PEER).await;
         payments.assert_none_runs_again(&rolled_back).await;

@@ -2,7 +2,7 @@
 //! upgrades.
 //!
 //! `TRANSITIONS_SEED` chooses the order, and `TRANSITIONS_MINUTES` adds rounds for that long. The
-//! run begins with a file of 0.11.0, which loads today's module unless `TRANSITIONS_OLD_MODULE`
+//! run begins with a file of 0.12.0, which loads today's module unless `TRANSITIONS_OLD_MODULE`
 //! names another.
 //!
 //! Each step delivers a configuration to both Envoys. At the end, `audit.rs` judges all that the
@@ -65,7 +65,7 @@ impl Simulation {
             Proxy::start(workplace.path(), &file.text, Resources::Dynamic),
         );
         recording.add_version(Version {
-            label: "the file of 0.11.0".to_owned(),
+            label: "the file of 0.12.0".to_owned(),
             design: Design::default(),
             messages: String::new(),
             delivery: Duration::ZERO..=recording.now(),

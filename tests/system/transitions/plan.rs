@@ -10,7 +10,7 @@ use super::design::{Design, Mode};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Generates the file of 0.11.0 again.
+    /// Generates the file of 0.12.0 again.
     Upgrade,
     /// Restarts both Envoys with the file that they have.
     Restart,

@@ -13,10 +13,10 @@ use super::design::{Design, Mode, Service};
 use super::plan::Operation;
 use super::recording::Recording;
 
-/// What `--into` of 0.11.0 made of `shop.yaml` and `rules.yaml`, with `--redis 127.0.0.1:6390` and
+/// What `--into` of 0.12.0 made of `shop.yaml` and `rules.yaml`, with `--redis 127.0.0.1:6390` and
 /// the module below.
-const RELEASED_FILE: &str = include_str!("protected-0.11.0.yaml");
-const RELEASED_MODULE: &str = "idempotency-0.11.0.wasm";
+const RELEASED_FILE: &str = include_str!("protected-0.12.0.yaml");
+const RELEASED_MODULE: &str = "idempotency-0.12.0.wasm";
 
 /// The ports that the files give each service, and Redis.
 const SERVICES: [(Service, u16); 3] = [
@@ -76,7 +76,7 @@ impl Workplace {
         &self.services[0]
     }
 
-    /// Saves the file of 0.11.0 as `protected.yaml`.
+    /// Saves the file of 0.12.0 as `protected.yaml`.
     pub fn install_released(&self) -> Prepared {
         let text = self.with_real_ports(RELEASED_FILE);
         self.folder.put("protected.yaml", &text);
@@ -183,7 +183,7 @@ impl Workplace {
     }
 }
 
-/// The module for the file of 0.11.0, if it is not today's.
+/// The module for the file of 0.12.0, if it is not today's.
 pub fn old_module() -> Option<PathBuf> {
     std::env::var_os("TRANSITIONS_OLD_MODULE").map(PathBuf::from)
 }

@@ -38,7 +38,7 @@ fn fifteen_lines_give_a_valid_filter_that_runs_nothing_twice_after_a_rollout() {
 /// together with the target's example.
 #[test]
 fn the_released_values_give_a_valid_filter_with_the_same_rules() {
-    let lines = read("tests/system/released/0.11.0/chart-values.txt");
+    let lines = read("tests/system/released/0.12.0/chart-values.txt");
     let cases: Vec<_> = lines
         .lines()
         .map(|line| line.split_once(' ').unwrap())
@@ -50,12 +50,7 @@ fn the_released_values_give_a_valid_filter_with_the_same_rules() {
     );
 
     for (target, values) in cases {
-        // Changed on purpose in 0.12.0: a first install must accept a header as the scope, and a
-        // missing backstop.
-        let mut values: Value = serde_json::from_str(values).unwrap();
-        values["allowWarnings"] = json!(["scope-forgeable", "no-backstop"]);
-
-        let filter = validated(&resources(target, &values.to_string())).unwrap();
+        let filter = validated(&resources(target, values)).unwrap();
         assert_eq!(
             filter["defaults"]["scope"],
             json!([{"header": "x-account-id"}]),

@@ -59,7 +59,7 @@ fn the_outputs_of_the_samples_can_be_split_and_equal_themselves() {
     let others = [
         "examples/compose/envoy/envoy.yaml",
         "tests/system/configuration/into/shop.yaml",
-        "tests/system/released/0.11.0/into-source.yaml",
+        "tests/system/released/0.12.0/into-source.yaml",
         "tests/system/transitions/shop.yaml",
     ];
 

@@ -1,5 +1,5 @@
 # Generated from rules.yaml and shop.yaml. Make your changes there, and run this again with --against and --output:
-#   idempotency envoy-snippet rules.yaml --into shop.yaml --module idempotency-0.11.0.wasm --redis 127.0.0.1:6390
+#   idempotency envoy-snippet rules.yaml --into shop.yaml --module idempotency-0.12.0.wasm --redis 127.0.0.1:6390
 # A shop's own Envoy, before it has the filter. RBAC lets all requests pass, unless their route has a rule.
 admin:
   address:
@@ -121,7 +121,7 @@ static_resources:
                       vm_id: idempotency
                       runtime: envoy.wasm.runtime.v8
                       code:
-                        local: { filename: "idempotency-0.11.0.wasm" }
+                        local: { filename: "idempotency-0.12.0.wasm" }
                     configuration:
                       "@type": type.googleapis.com/google.protobuf.StringValue
                       # docs/reference/settings.md describes every field; `idempotency validate` checks them.
@@ -275,6 +275,8 @@ static_resources:
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-server, value: "%RESP(server)%" } }
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" } }
                 - append: { header: { key: x-idempotency-execution-attempts, value: "bytes=%UPSTREAM_WIRE_BYTES_SENT%" } }
+                # How long the service took, without the wait for a connection. A slow 503 or 408 may follow a charge.
+                - append: { header: { key: x-idempotency-execution-attempts, value: "ms=%COMMON_DURATION(US_TX_END:US_RX_BEG:ms)% %COMMON_DURATION(US_TX_END:US_RX_END:ms)%" } }
                 # What the route has rewritten, so that the filter recognizes a second filter's refusal of this request.
                 - append: { header: { key: x-idempotency-execution-attempts, value: "target=%REQ(:AUTHORITY):255% %REQ(:PATH):1024%" } }
           # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
