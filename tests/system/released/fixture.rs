@@ -17,6 +17,9 @@ use crate::changes::assert_intended;
 /// Statements about a build, one a line. Today's build may have more of them than a release.
 pub type Facts = BTreeSet<String>;
 
+/// The part of `VERSIONS` from 0.12.0 on.
+pub const SINCE_0_12_0: std::ops::RangeFrom<usize> = 11..;
+
 /// Describes a member that is null, and that a later version may give a value.
 const PRESENT: &str = "present";
 

@@ -3,6 +3,8 @@
 //!
 //! A recorded store has two configurations. They differ only in the name of their rule, which says
 //! how their instance has ended, and which a refusal repeats.
+//!
+//! Since 0.12.0, a store also keeps the changes of a scope that the user has accepted.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -12,10 +14,11 @@ use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 use testkit::cli::{Running, url};
 use testkit::files::read;
+use testkit::manifests::edit;
 use testkit::*;
 
 use crate::build::{Build, VERSIONS};
-use crate::fixture::{Facts, assert_kept, command, fixture, fixture_file};
+use crate::fixture::{Facts, SINCE_0_12_0, assert_kept, command, fixture, fixture_file};
 use crate::{dump, serving};
 
 /// The part of `VERSIONS` from 0.7.0 on.
@@ -26,6 +29,7 @@ const TOO_FEW_FACTS: usize = 10;
 /// The rule of each recorded configuration, and the key of its payment.
 const RULES: [&str; 2] = ["stopped", "killed"];
 const CONFIG_FILE: &str = "plugin.json";
+const NOTE_KEY: &str = "idem:run-configurations";
 const SQLITE_FILE: &str = "records.db";
 /// How long ago a restored note was written. The lease of the killed instance has ended since.
 const NOTE_AGE_MS: u64 = 3_600_000;
@@ -39,6 +43,11 @@ struct RunSetup {
 /// The scope of both recorded configurations. A note has only a digest of its constant.
 fn recorded_scope() -> Value {
     json!([{"header": "x-account-id"}, {"constant": "shop"}])
+}
+
+/// The scope that replaces the recorded one.
+fn changed_scope() -> Value {
+    json!([{"header": "x-account-id"}])
 }
 
 fn payment(key: &str) -> Request {
@@ -102,11 +111,51 @@ impl RunSetup {
         }
     }
 
+    /// Pays under the recorded scope, and then accepts the changed one. That start takes no payment,
+    /// so the store keeps nothing of it but the acceptance.
+    async fn record_acceptance(&self, build: Build, store: &str) {
+        self.configure("pay", &recorded_scope());
+        let mut run = self.start(build, store).await;
+        assert!(run.ask(&payment("before")).await.ran());
+        serving::stop(&mut run.process, "run", &mut Facts::new()).await;
+
+        self.configure("pay", &changed_scope());
+        let line = self.run_line(store, &self.service) + " --allow changed-scope";
+        let mut run = serving::start_run(build, self.folder.path(), &line).await;
+        serving::stop(&mut run.process, "run", &mut Facts::new()).await;
+    }
+
+    /// Asserts that today's `run` doesn't start with `scope` in front of `upstream`.
+    async fn assert_scope_is_refused(&self, scope: &Value, store: &str, upstream: &FakeService) {
+        self.configure("pay", scope);
+        let line = self.run_line(store, upstream);
+        let mut run = serving::start(Build::Today, self.folder.path(), &line);
+
+        let code = run.exit_code().await;
+        assert_eq!(code, Some(exit::REFUSED), "{}", run.output());
+        assert!(run.output().contains("another scope"), "{}", run.output());
+    }
+
+    /// Asserts that today's `run` starts with the changed scope in front of `upstream`, without
+    /// `--allow`, and runs a payment once.
+    async fn assert_changed_scope_is_accepted(&self, store: &str, upstream: &FakeService) {
+        self.configure("pay", &changed_scope());
+        let line = self.run_line(store, upstream);
+        let mut run = serving::start_run(Build::Today, self.folder.path(), &line).await;
+
+        assert!(run.ask(&payment("after")).await.ran());
+        eventually("a retry is replayed", async || {
+            run.ask(&payment("after")).await.is_replay()
+        })
+        .await;
+        assert_eq!(upstream.executions_of("after"), 1);
+        serving::stop(&mut run.process, "run", &mut Facts::new()).await;
+    }
+
     /// Moves a recorded note to the present, and gives it this setup's upstream and file.
     fn adopt(&self, note: &str) -> String {
         let mut note: Value = serde_json::from_str(note).unwrap();
         let entries = note["entries"].as_array_mut().unwrap();
-        assert_eq!(entries.len(), RULES.len());
 
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis();
         let written = u64::try_from(now).unwrap() - NOTE_AGE_MS;
@@ -129,6 +178,10 @@ impl RunSetup {
             }
             let leases = entry["leases"].as_object_mut().unwrap();
             leases.values_mut().for_each(shift);
+
+            if let Some(Value::Object(accepted)) = entry.get_mut("accepted") {
+                accepted.values_mut().for_each(shift);
+            }
         }
         note.to_string()
     }
@@ -140,7 +193,7 @@ impl RunSetup {
         store: &str,
         upstream: &FakeService,
     ) -> Facts {
-        self.configure("slip", &json!([{"header": "x-account-id"}]));
+        self.configure("slip", &changed_scope());
         let mut run = serving::start(build, self.folder.path(), &self.run_line(store, upstream));
         assert_eq!(
             run.exit_code().await,
@@ -206,7 +259,6 @@ fn warnings_of(run: &Running) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_note_in_redis_refuses_a_changed_scope() {
-    const KEY: &str = "idem:run-configurations";
     let record = async |build| {
         let redis = Redis::start().await;
         let store = format!("redis://{}", redis.addr());
@@ -221,8 +273,8 @@ async fn the_released_note_in_redis_refuses_a_changed_scope() {
             dump::restore(&redis, &legacy, None).await;
 
             let setup = RunSetup::new().await;
-            let note = setup.adopt(&redis.ask(&["HGET", KEY, "note"]).await);
-            redis.ask(&["HSET", KEY, "note", &note]).await;
+            let note = setup.adopt(&redis.ask(&["HGET", NOTE_KEY, "note"]).await);
+            redis.ask(&["HSET", NOTE_KEY, "note", &note]).await;
 
             let store = format!("redis://{}", redis.addr());
             setup.observe_shared(build, &store).await
@@ -252,6 +304,72 @@ async fn the_released_configurations_in_a_file_refuse_a_changed_scope() {
             facts
         };
         assert!(assert_kept(version, "notes-sqlite-read", observe).await > TOO_FEW_FACTS);
+    }
+}
+
+/// PostgreSQL has the same note in a row.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_released_acceptance_in_redis_admits_its_scope_and_refuses_the_way_back() {
+    let record = async |build| {
+        let redis = Redis::start().await;
+        let store = format!("redis://{}", redis.addr());
+        RunSetup::new().await.record_acceptance(build, &store).await;
+        dump::take_with_ring(&redis).await
+    };
+
+    for version in &VERSIONS[SINCE_0_12_0] {
+        let legacy = fixture(version, "acceptance", record).await;
+        let redis = Redis::start().await;
+        let store = format!("redis://{}", redis.addr());
+        dump::restore(&redis, &legacy, None).await;
+
+        let recorded = RunSetup::new().await;
+        let note = recorded.adopt(&redis.ask(&["HGET", NOTE_KEY, "note"]).await);
+        // A start from the note's own file would write the acceptance again.
+        let (other_host, upstream) = (RunSetup::new().await, &recorded.service);
+
+        // Nothing else in the note admits the scope.
+        let without_acceptance = edit(&note, r#""accepted":"#, r#""ignored":"#);
+        redis
+            .ask(&["HSET", NOTE_KEY, "note", &without_acceptance])
+            .await;
+        other_host
+            .assert_scope_is_refused(&changed_scope(), &store, upstream)
+            .await;
+
+        redis.ask(&["HSET", NOTE_KEY, "note", &note]).await;
+        other_host
+            .assert_changed_scope_is_accepted(&store, upstream)
+            .await;
+
+        // The time of the acceptance tells a return to the replaced scope from a plain restart.
+        other_host
+            .assert_scope_is_refused(&recorded_scope(), &store, upstream)
+            .await;
+    }
+}
+
+/// In a file, the acceptance is that the changed scope has run last.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_released_acceptance_in_a_file_admits_only_its_scope() {
+    let record = async |build| {
+        let setup = RunSetup::new().await;
+        setup.record_acceptance(build, SQLITE_FILE).await;
+        std::fs::read(setup.folder.path().join(SQLITE_FILE)).unwrap()
+    };
+
+    for version in &VERSIONS[SINCE_0_12_0] {
+        let legacy = fixture_file(version, "acceptance.sqlite", record).await;
+        let setup = RunSetup::new().await;
+        dump::restore_sqlite(&legacy, &setup.folder.path().join(SQLITE_FILE));
+
+        let third_scope = json!([{"header": "x-tenant"}]);
+        setup
+            .assert_scope_is_refused(&third_scope, SQLITE_FILE, &setup.service)
+            .await;
+        setup
+            .assert_changed_scope_is_accepted(SQLITE_FILE, &setup.service)
+            .await;
     }
 }
 

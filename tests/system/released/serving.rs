@@ -33,7 +33,8 @@ pub async fn stop(process: &mut Process, case: &str, facts: &mut Facts) {
     }
 }
 
-fn with_json(build: Build, folder: &Path, line: &str) -> Command {
+/// The command for the subcommand `line` with `--json`, for a test that changes its environment.
+pub fn with_json(build: Build, folder: &Path, line: &str) -> Command {
     let mut command = prepared(build, folder, &format!("--json {line}"));
     if line.starts_with("run ") {
         command.env("ENVOY_PATH", envoy::binary());
