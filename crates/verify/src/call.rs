@@ -1,8 +1,12 @@
 //! What differs if the request is a unary gRPC call.
 
+use std::collections::BTreeMap;
+
+use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
 use idempotency::http::grpc::Code;
 use idempotency::request::grpc::unary_message;
 use idempotency_grpc::{self as grpc, Status};
+use prost::Message as _;
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue, TE};
 
@@ -11,6 +15,39 @@ use crate::fields::PROBE;
 
 /// Protobuf reserves this number, so no service has a field with it.
 const PROBE_FIELD: u32 = 19_999;
+
+/// The details of a `google.rpc.Status`.
+#[derive(prost::Message)]
+struct StatusDetails {
+    #[prost(message, repeated, tag = "3")]
+    details: Vec<Detail>,
+}
+
+/// A `google.protobuf.Any`, in which the filter always puts an `ErrorInfo`.
+#[derive(prost::Message)]
+struct Detail {
+    #[prost(message, optional, tag = "2")]
+    info: Option<ErrorInfo>,
+}
+
+/// The metadata of a `google.rpc.ErrorInfo`.
+#[derive(prost::Message)]
+struct ErrorInfo {
+    #[prost(btree_map = "string, string", tag = "3")]
+    metadata: BTreeMap<String, String>,
+}
+
+/// Reads the `reason` from the fields that end a call which the filter has refused.
+pub fn refusal_reason(fields: &HeaderMap) -> Option<String> {
+    let encoded = fields.get("grpc-status-details-bin")?;
+    let bytes = BASE64_STANDARD_NO_PAD.decode(encoded).ok()?;
+    let status = StatusDetails::decode(bytes.as_slice()).ok()?;
+
+    status
+        .details
+        .into_iter()
+        .find_map(|detail| detail.info?.metadata.remove("reason"))
+}
 
 fn content_type(headers: &HeaderMap) -> &[u8] {
     headers
@@ -94,5 +131,20 @@ pub fn as_http(status: Option<&Status>) -> StatusCode {
         | Code::Internal
         | Code::Unavailable
         | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_of_a_refusal_is_read_from_the_metadata_of_its_error_info() {
+        // An `ErrorInfo` whose own reason is `failed`, with the metadata `request_id` and `reason`.
+        let status = "CAkSAm5vGmEKKHR5cGUuZ29vZ2xlYXBpcy5jb20vZ29vZ2xlLnJwYy5FcnJvckluZm8SNQoGZmFpbGVkGg8KCnJlcXVlc3RfaWQSATEaGgoGcmVhc29uEhBvdGhlcl9jcmVkZW50aWFs";
+        let mut fields = HeaderMap::new();
+        fields.insert("grpc-status-details-bin", HeaderValue::from_static(status));
+
+        assert_eq!(refusal_reason(&fields).as_deref(), Some("other_credential"));
     }
 }

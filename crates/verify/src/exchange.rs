@@ -114,6 +114,16 @@ impl Response {
         self.header("x-idempotency-refusal")
     }
 
+    /// The `reason` of a refusal of the filter: that of its problem details, or of a call's status.
+    pub fn refusal_reason(&self) -> Option<String> {
+        if self.is_call {
+            return call::refusal_reason(self.final_fields());
+        }
+
+        let problem: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
+        problem.get("reason")?.as_str().map(str::to_owned)
+    }
+
     /// Whether the response says that the request was carried out, by a 2xx or a 303. No other
     /// redirect says so, and a refusal of the filter is no result even with a 2xx.
     pub fn is_result(&self) -> bool {

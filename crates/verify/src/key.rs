@@ -7,6 +7,9 @@ use idempotency::config::{KeyFormat, KeyPolicy, KeySyntax};
 /// Longer than any limit that a server is known to have.
 const MALFORMED_LENGTH: usize = 1100;
 const UUID: &str = "xxxxxxxx-xxxx-4xxx-axxx-xxxxxxxxxxxx";
+const UUID_5: &str = "xxxxxxxx-xxxx-5xxx-axxx-xxxxxxxxxxxx";
+/// Where a UUID without hyphens has its version.
+const VERSION_INDEX: usize = 12;
 /// Stands for the current time in a pattern.
 const TIME: &str = "tttttttt-tttt";
 const UUID_7: &str = "tttttttt-tttt-7xxx-axxx-xxxxxxxxxxxx";
@@ -76,6 +79,19 @@ impl Format {
 
     pub fn fresh(&self) -> Result<String, String> {
         self.fill(&self.pattern)
+    }
+
+    /// A fresh key of a form that two callers could both choose, so that the filter doesn't take it
+    /// for a random key.
+    pub fn fresh_non_random(&self) -> Result<String, String> {
+        if [UUID, UUID_7].contains(&self.pattern.as_str()) {
+            return self.fill(UUID_5);
+        }
+
+        // Hexadecimal digits could spell a ULID, or a UUID of version 4 or 7 without hyphens.
+        let digits =
+            (0..self.pattern.len()).map(|index| if index == VERSION_INDEX { '5' } else { 'n' });
+        self.fill(&digits.collect::<String>())
     }
 
     /// A fresh key that is too long: its random part is padded with `1` to `MALFORMED_LENGTH`.
@@ -155,5 +171,23 @@ mod tests {
         let (time, rest) = digits.split_at(12);
         assert!((before..=now()).contains(&u128::from_str_radix(time, 16).unwrap()));
         assert!(is_uuid(&key) && rest.starts_with('7'), "{key}");
+    }
+
+    #[test]
+    fn a_non_random_key_is_no_ulid_and_has_version_5_if_it_looks_like_a_uuid() {
+        let non_random = |user_key| Format::new(user_key).fresh_non_random().unwrap();
+
+        let key = non_random("pay-8e03978e-40d5-43e8-bc93-6894a57f9324");
+        let uuid = key.strip_prefix("pay-").unwrap();
+        assert!(is_uuid(uuid) && uuid.get(14..15) == Some("5"), "{key}");
+
+        for user_key in [
+            "01ARZ3NDEKTSV4RRFFQ69G5FAV",
+            "8e03978e40d543e8bc936894a57f9324",
+        ] {
+            let key = non_random(user_key);
+            assert_eq!((key.len(), key.get(12..13)), (user_key.len(), Some("5")));
+            assert!(key.bytes().all(|byte| byte.is_ascii_digit()), "{key}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Every request that a run may send. The checks send only these, so the stated bound and
 //! `--dry-run` hold.
 
-use idempotency::config::{Config, Rule};
+use idempotency::config::{Config, Rule, ScopePart};
 use reqwest::header::HeaderMap;
 
 use crate::check::Check;
@@ -36,7 +36,12 @@ pub enum Task {
     Replayed(Step),
     MissingKey(Step),
     MalformedKey(Step),
-    OtherCaller(Step),
+    OtherCaller {
+        /// The first request, sent by the other caller.
+        step: Step,
+        /// Takes the place of `step`, unless the server refuses its key.
+        non_random: Option<Box<SharedKey>>,
+    },
     SecondProxy(Vec<Step>),
     HangUp {
         abandoned: Step,
@@ -50,6 +55,12 @@ pub enum Task {
     Nothing(Outcome),
 }
 
+/// The requests of two callers with one new key.
+pub struct SharedKey {
+    pub first: Step,
+    pub other: Step,
+}
+
 impl Task {
     pub fn steps(&self) -> Vec<&Step> {
         match self {
@@ -57,10 +68,15 @@ impl Task {
             Self::HangUp {
                 abandoned, retry, ..
             } => vec![abandoned, retry],
+            Self::OtherCaller { step, non_random } => {
+                let pair = non_random
+                    .iter()
+                    .flat_map(|pair| [&pair.first, &pair.other]);
+                pair.chain([step]).collect()
+            }
             Self::Replayed(step)
             | Self::MissingKey(step)
             | Self::MalformedKey(step)
-            | Self::OtherCaller(step)
             | Self::Race(step)
             | Self::ServerError(step) => vec![step],
             Self::SecondProxy(steps) => steps.iter().collect(),
@@ -130,7 +146,8 @@ impl Plan {
             ),
             (
                 Check::OtherCaller,
-                other_caller(&first, options).map_err(|why| format!("--other-caller: {why}"))?,
+                other_caller(template, &first, options)
+                    .map_err(|why| format!("--other-caller: {why}"))?,
             ),
             (
                 Check::SecondProxy,
@@ -245,7 +262,9 @@ fn missing_key(template: &Template) -> Task {
 }
 
 /// Plans the `other-caller` check: the first request with the headers of `--other-caller`.
-fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
+fn other_caller(template: &Template, first: &Request, options: &Options) -> Result<Task, String> {
+    const LABEL: &str = "other caller's request";
+
     if options.other_caller.is_empty() {
         return Ok(skipped("needs --other-caller"));
     }
@@ -274,11 +293,34 @@ fn other_caller(first: &Request, options: &Options) -> Result<Task, String> {
         return Err("the other caller must use the same key".to_owned());
     }
 
-    let request = first.with_headers(headers);
+    let request = first.with_headers(headers.clone());
     if request.headers == first.headers {
         return Err("this is the caller of --curl; expected another one".to_owned());
     }
-    Ok(Task::OtherCaller(once("other caller's request", request)))
+
+    let mut non_random = None;
+    if needs_non_random_key(template, &headers) {
+        let own = template.with_key(template.key_format.fresh_non_random()?)?;
+        non_random = Some(Box::new(SharedKey {
+            other: once(LABEL, own.with_headers(headers)),
+            first: once("first caller's request", own),
+        }));
+    }
+    Ok(Task::OtherCaller {
+        step: once(LABEL, request),
+        non_random,
+    })
+}
+
+/// Whether the filter may refuse a random key from the caller with these headers, and accept another
+/// key. Such a key costs an execution, so other callers reuse the first request's key.
+fn needs_non_random_key(template: &Template, other_caller: &HeaderMap) -> bool {
+    let mut parts = other_caller
+        .keys()
+        .map(|name| ScopePart::Header(name.to_string()));
+    let has_credential = parts.any(|part| part.is_credential());
+
+    has_credential && template.rule.as_deref().is_none_or(rule::can_avoid_mark)
 }
 
 /// Plans the `second-proxy` check: the first request once for each address of `--also`.

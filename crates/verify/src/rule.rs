@@ -2,7 +2,9 @@
 
 use std::rc::Rc;
 
-use idempotency::config::{BodyPart, Config, MissingKey, Mode, OnFailure, Rule, Scope, ScopePart};
+use idempotency::config::{
+    BodyPart, Config, KeyFormat, MissingKey, Mode, OnFailure, Rule, Scope, ScopePart,
+};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::key_sources::read_key;
 use idempotency::request::payload::Selection;
@@ -93,6 +95,14 @@ pub fn ignores_probe(rule: &Rule) -> bool {
         }
         BodyPart::Value(Selection::All | Selection::AllBut(_)) | BodyPart::Bytes => false,
     }
+}
+
+/// Whether the rule has a credential in its scope, and accepts a key that is not random.
+pub fn can_avoid_mark(rule: &Rule) -> bool {
+    let has_credential =
+        matches!(&rule.scope, Scope::Parts(parts) if parts.iter().any(ScopePart::is_credential));
+
+    has_credential && rule.key.format != KeyFormat::Uuid7
 }
 
 /// Returns why a check must be skipped, if the rule lets its request run by design.

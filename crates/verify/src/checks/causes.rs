@@ -25,6 +25,8 @@ pub const BAD_KEY_IGNORED: &str =
     "the server ignores a key that it can't use, and doesn't refuse the request";
 pub const SHARED_SCOPE: &str = "all callers share their keys (scope: \"shared\"), or the scope doesn't depend on the header of \
     --other-caller";
+pub const REFUSED_YET_RAN: &str =
+    "the service ran behind the refusal, or --count also counts something else";
 pub const OWN_STORES: &str = "each pod has its own store (store.shared_data), the proxies differ in Redis, namespace or scope, \
     or this one lacks the filter";
 pub const OTHER_FINGERPRINT: &str =

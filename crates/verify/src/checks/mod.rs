@@ -179,7 +179,9 @@ async fn perform(session: &mut Session, baseline: &Baseline, check: Check, task:
         Task::Replayed(step) => replay::ignored_change(session, baseline, step).await,
         Task::MissingKey(step) => refusals::missing_key(session, baseline, step).await,
         Task::MalformedKey(step) => refusals::malformed_key(session, baseline, step).await,
-        Task::OtherCaller(step) => sharing::other_caller(session, baseline, step).await,
+        Task::OtherCaller { step, non_random } => {
+            sharing::other_caller(session, baseline, step, non_random.as_deref()).await
+        }
         Task::SecondProxy(steps) => sharing::second_proxy(session, baseline, steps).await,
         Task::HangUp {
             abandoned,

@@ -8,6 +8,7 @@
     missing_docs
 )]
 
+mod credentials;
 mod curl;
 mod verdicts;
 
@@ -37,6 +38,7 @@ fn options(curl: &str, arguments: &[&str]) -> Options {
                 options.count_wait = idempotency::config::parse_duration(&value()).unwrap()
             }
             "--distinct" => options.distinct = Some(value()),
+            "--other-caller" => options.other_caller.push(value()),
             "--replay-header" => options.replay_header = Some(value().parse().unwrap()),
             "--skip" => options.skip.extend(value().split(',').map(check)),
             "--strict" => options.strict = true,

@@ -73,6 +73,28 @@ async fn respond(
         None if has("optional") => return execute().await,
         None => return Reply::status(400),
     };
+    // The version of a UUID.
+    let version = key.get(14).copied();
+    if has("version7") && version != Some(b'7') {
+        return Reply::status(400);
+    }
+
+    let is_marked = has("marking") && (has("all") || version != Some(b'5'));
+    if is_marked && has_other_credential(&records, &seen) {
+        if has("leaking") {
+            execute().await;
+        }
+        return failed(if has("timeout") {
+            "timeout"
+        } else {
+            "other_credential"
+        });
+    }
+    let key = match seen.header("authorization").filter(|_| has("marking")) {
+        Some(credential) => [&key, credential.as_bytes()].concat(),
+        None => key,
+    };
+
     let (is_known, keys) = {
         let records = records.lock().unwrap();
         (records.contains_key(&key), records.len())
@@ -138,4 +160,18 @@ async fn respond(
         reply.headers.clear();
     }
     reply.header("x-seen-before", is_replay.to_string())
+}
+
+/// Whether an earlier request had this key and another `authorization`.
+fn has_other_credential(records: &Records, seen: &Seen) -> bool {
+    records.lock().unwrap().values().any(|(first, _)| {
+        first.key() == seen.key() && first.header("authorization") != seen.header("authorization")
+    })
+}
+
+/// The filter's refusal of the kind `failed`.
+fn failed(reason: &str) -> Reply {
+    let mut reply = Reply::ok(serde_json::json!({ "reason": reason }).to_string());
+    reply.status = 424;
+    reply.header("x-idempotency-refusal", "failed")
 }
