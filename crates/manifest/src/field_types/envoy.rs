@@ -96,7 +96,7 @@ pub const ENVOY_FIELDS: &[FieldRow] = &[
     row(List, &[
         "access_log", "additional_addresses", "admin.allow_paths", "and_matcher.predicate",
         "filter_chain.typed_config", "from_headers", "health_checks", "JwtAuthentication.rules",
-        "loadshed_points", "mappers", "match.filter_state", "or_matcher.predicate",
+        "key_sources", "loadshed_points", "mappers", "match.filter_state", "or_matcher.predicate",
         "overload_manager.actions", "patterns", "request_rules", "requirements", "resource_monitors",
         "retriable_request_headers", "services", "thresholds", "timer_scale_factors", "triggers",
     ]),

@@ -262,6 +262,21 @@ impl<'m> HttpFilter<'m> {
         members(self.setting(&[PROVIDERS])).iter()
     }
 
+    /// The headers from which `jwt_authn` or `api_key_auth` is set to read a credential.
+    pub fn credential_headers(self) -> impl Iterator<Item = &'m str> {
+        let filter = self.without_matcher();
+        let of_tokens = filter
+            .jwt_providers()
+            .flat_map(|(_, provider)| provider.list("from_headers"))
+            .filter_map(|source| source.text_field("name"));
+        let key_sources = filter
+            .config()
+            .into_iter()
+            .flat_map(|config| config.list("key_sources"));
+
+        of_tokens.chain(key_sources.filter_map(|source| source.text_field("header")))
+    }
+
     /// The formats that `set_filter_state` writes under a key.
     pub fn filter_state_formats(self, key: &str) -> impl Iterator<Item = &'m str> {
         let states = self

@@ -492,6 +492,13 @@ impl<'m> RouteAction<'m> {
             .filter_map(|destination| destination.cluster().value)
     }
 
+    /// The headers whose value is the name of a cluster that it forwards to.
+    pub(crate) fn cluster_headers(self) -> impl Iterator<Item = &'m str> {
+        std::iter::once(self.destination())
+            .chain(self.weighted_clusters())
+            .filter_map(|destination| destination.node.text_field("cluster_header"))
+    }
+
     /// Whether no header or plugin can choose a cluster that [`Self::clusters`] lacks.
     pub fn names_all_clusters(self) -> bool {
         let mut destinations = std::iter::once(self.destination()).chain(self.weighted_clusters());

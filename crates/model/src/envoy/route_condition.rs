@@ -154,6 +154,11 @@ impl<'m> HeaderCondition<'m> {
         self.0.text_field("name").unwrap_or_default()
     }
 
+    /// Whether both conditions are written alike.
+    pub(crate) fn is_same(self, other: Self) -> bool {
+        self.0.to_json() == other.0.to_json()
+    }
+
     pub(crate) fn is_inverted(self) -> bool {
         self.0.flag("invert_match")
     }

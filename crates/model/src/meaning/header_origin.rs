@@ -291,7 +291,7 @@ fn claims_in_header<'m>(filter: HttpFilter<'m>, header: &str) -> Vec<&'m str> {
 }
 
 /// A weighted cluster has settings for filters too, which come before those of its route.
-fn levels_by_cluster<'m>(visited: &VisitedRoute<'_, 'm>) -> Vec<Vec<RouteLevel<'m>>> {
+pub(super) fn levels_by_cluster<'m>(visited: &VisitedRoute<'_, 'm>) -> Vec<Vec<RouteLevel<'m>>> {
     let mut choices = Vec::new();
     if let Some(action) = visited.route().action() {
         for cluster in action.weighted_clusters() {

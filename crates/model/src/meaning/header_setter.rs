@@ -4,7 +4,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Node;
 
 use super::gap::Gap;
-use super::jwt_rules::JwtRules;
+use super::jwt_rules::{JwtRules, WantedToken};
 use super::lua_writes::always_replaces;
 use super::request_changes::RequestChanges;
 use crate::automaton::Automaton;
@@ -39,7 +39,9 @@ impl<'m> HeaderSetter<'m> {
         let jwt_rules = filter
             .config()
             .filter(|_| filter.package() == Some("jwt_authn"))
-            .map(|settings| JwtRules::new(settings, header, config, rules));
+            .map(|settings| {
+                JwtRules::new(settings, WantedToken::SetsHeader(header), config, rules)
+            });
 
         Self {
             filter,
@@ -77,13 +79,8 @@ impl<'m> HeaderSetter<'m> {
             return gap;
         };
 
-        let requirement = settings
-            .first()
-            .and_then(|setting| fields(setting).text_field("requirement_name"));
-        let has_token = match requirement {
-            Some(name) => jwt_rules.is_setting_requirement(name),
-            None => (!covers_any_path && jwt_rules.guard_rules()) || jwt_rules.guard_route(route),
-        };
+        let requirement = settings.first().copied().and_then(requirement_name);
+        let has_token = jwt_rules.guard_covered(route, requirement, covers_any_path);
         (!has_token).then_some(Gap::NoToken)
     }
 }
@@ -96,8 +93,7 @@ fn gap_of_settings(filter: HttpFilter<'_>, header: &str, settings: &[&Node]) -> 
     }
 
     let decisive = settings.first().copied().unwrap_or(filter.node());
-    let is_unreadable = decisive.text().is_some();
-    if is_unreadable || may_be_on(decisive, "disabled") || may_be_on(fields(decisive), "disabled") {
+    if may_disable(decisive) {
         return Some(Gap::Disabled);
     }
 
@@ -190,6 +186,18 @@ fn script_of<'m>(config: &'m Node, setting: &'m Node) -> Option<&'m str> {
         return config.text_field("inline_code");
     };
     source.text_field("inline_string")
+}
+
+/// Whether a filter's entry, or a route's setting for the filter, may switch it off.
+pub(super) fn may_disable(setting: &Node) -> bool {
+    let is_unreadable = setting.text().is_some();
+
+    is_unreadable || may_be_on(setting, "disabled") || may_be_on(fields(setting), "disabled")
+}
+
+/// The entry of `requirement_map` that a route's setting for `jwt_authn` names.
+pub(super) fn requirement_name(setting: &Node) -> Option<&str> {
+    fields(setting).text_field("requirement_name")
 }
 
 /// The fields of a route's setting, also from inside a `FilterConfig` or a `TypedStruct`.

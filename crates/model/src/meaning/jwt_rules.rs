@@ -1,5 +1,4 @@
-//! Finds the requests that `jwt_authn` lets pass only with a token whose provider sets a certain
-//! header.
+//! Finds the requests that `jwt_authn` lets pass only with a verified token.
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::Node;
@@ -10,10 +9,18 @@ use crate::paths::path_set::PathSet;
 use crate::paths::route_match::MatchReader;
 use crate::paths::trie::Hosts;
 
+/// The tokens that count.
+#[derive(Clone, Copy)]
+pub(super) enum WantedToken<'m> {
+    Any,
+    /// Those whose provider sets this header.
+    SetsHeader(&'m str),
+}
+
 /// The `rules` of a `jwt_authn` filter, of which the first that matches a request applies.
 pub(super) struct JwtRules<'m> {
     settings: &'m Node,
-    header: &'m str,
+    token: WantedToken<'m>,
     config: &'m Config,
     entries: Vec<JwtRule<'m>>,
     are_rules_guarded: bool,
@@ -23,20 +30,20 @@ struct JwtRule<'m> {
     requests: Requests<'m>,
     /// Whether it has no further condition, which a client could avoid.
     takes_all: bool,
-    sets_header: bool,
+    demands_token: bool,
 }
 
 impl<'m> JwtRules<'m> {
-    /// `settings` are the filter's. The wanted ones among `rules` are those that read the header.
+    /// `settings` are the filter's. The wanted ones among `rules` are those that need the token.
     pub fn new(
         settings: &'m Node,
-        header: &'m str,
+        token: WantedToken<'m>,
         config: &'m Config,
         rules: &RuleSet<'_>,
     ) -> Self {
         let mut all = Self {
             settings,
-            header,
+            token,
             config,
             entries: Vec::new(),
             are_rules_guarded: false,
@@ -45,14 +52,16 @@ impl<'m> JwtRules<'m> {
         let mut reader = MatchReader::new(config);
         for entry in settings.list("rules") {
             let (requests, takes_all) = reader.read(Route::from(entry).condition());
-            let sets_header = match entry.text_field("requirement_name") {
-                Some(name) => all.is_setting_requirement(name),
-                None => entry.get("requires").is_some_and(|own| all.is_setting(own)),
+            let demands_token = match entry.text_field("requirement_name") {
+                Some(name) => all.is_demanding_requirement(name),
+                None => entry
+                    .get("requires")
+                    .is_some_and(|own| all.is_demanding(own)),
             };
             all.entries.push(JwtRule {
                 requests,
                 takes_all,
-                sets_header,
+                demands_token,
             });
         }
 
@@ -63,16 +72,30 @@ impl<'m> JwtRules<'m> {
         all
     }
 
-    /// Whether they guard all requests that the header's rules match.
+    /// Whether they guard all requests that the wanted rules match.
     pub const fn guard_rules(&self) -> bool {
         self.are_rules_guarded
     }
 
+    /// Whether they guard the covered requests of a route, which may name its own `requirement`.
+    /// With `covers_any_path`, all requests of the route count as covered.
+    pub fn guard_covered(
+        &self,
+        route: Route<'_>,
+        requirement: Option<&str>,
+        covers_any_path: bool,
+    ) -> bool {
+        match requirement {
+            Some(name) => self.is_demanding_requirement(name),
+            None => (!covers_any_path && self.guard_rules()) || self.guard_route(route),
+        }
+    }
+
     /// Whether they guard all requests of a route.
-    pub fn guard_route(&self, route: Route<'_>) -> bool {
+    fn guard_route(&self, route: Route<'_>) -> bool {
         let (requests, _) = MatchReader::new(self.config).read(route.condition());
 
-        let mut entries = self.entries.iter().take_while(|entry| entry.sets_header);
+        let mut entries = self.entries.iter().take_while(|entry| entry.demands_token);
         entries.any(|entry| {
             entry.takes_all
                 && entry.requests.methods.is_none()
@@ -80,18 +103,22 @@ impl<'m> JwtRules<'m> {
         })
     }
 
-    /// Whether this entry of `requirement_map` is met only by a token that sets the header.
-    pub fn is_setting_requirement(&self, name: &str) -> bool {
+    /// Whether this entry of `requirement_map` is met only by a wanted token.
+    fn is_demanding_requirement(&self, name: &str) -> bool {
         let requirement = self.settings.at(&["requirement_map", name]);
-        requirement.is_some_and(|requirement| self.is_setting(requirement))
+        requirement.is_some_and(|requirement| self.is_demanding(requirement))
     }
 
     fn guard_rule(&self, rule: &'m Rule, rules: &RuleSet<'_>) -> bool {
-        let paths = PathSet::from_rule(&rule.matcher.path);
+        let paths = match self.token {
+            // Real clients send a path as it is written, but a forger of a header tries each spelling.
+            WantedToken::Any => PathSet::from_rule_as_written(&rule.matcher.path),
+            WantedToken::SetsHeader(_) => PathSet::from_rule(&rule.matcher.path),
+        };
 
         for entry in &self.entries {
             let requests = &entry.requests;
-            if !entry.sets_header {
+            if !entry.demands_token {
                 let is_same = |other: &Rule| other.name == rule.name;
                 let (overlap, _) = rules.find(requests, &Hosts::default(), &(), is_same);
                 if overlap != Overlap::No {
@@ -110,28 +137,31 @@ impl<'m> JwtRules<'m> {
         false
     }
 
-    fn is_setting(&self, requirement: &Node) -> bool {
+    fn is_demanding(&self, requirement: &Node) -> bool {
         let with_audiences = requirement.get("provider_and_audiences");
         if let Some(name) = with_audiences
             .unwrap_or(requirement)
             .text_field("provider_name")
         {
             let provider = self.settings.at(&["providers", name]);
-            return provider.is_some_and(|provider| self.is_setting_provider(provider));
+            return provider.is_some_and(|provider| self.is_wanted_provider(provider));
         }
 
         let needed = requirement.list_at(&["requires_all", "requirements"]);
         let choices = requirement.list_at(&["requires_any", "requirements"]);
-        needed.iter().any(|part| self.is_setting(part))
-            || (!choices.is_empty() && choices.iter().all(|choice| self.is_setting(choice)))
+        needed.iter().any(|part| self.is_demanding(part))
+            || (!choices.is_empty() && choices.iter().all(|choice| self.is_demanding(choice)))
     }
 
-    fn is_setting_provider(&self, provider: &Node) -> bool {
+    fn is_wanted_provider(&self, provider: &Node) -> bool {
+        let WantedToken::SetsHeader(header) = self.token else {
+            return true;
+        };
         let claims = provider.list("claim_to_headers").iter();
 
         claims
             .filter_map(|claim| claim.text_field("header_name"))
             .chain(provider.text_field("forward_payload_header"))
-            .any(|name| name.eq_ignore_ascii_case(self.header))
+            .any(|name| name.eq_ignore_ascii_case(header))
     }
 }

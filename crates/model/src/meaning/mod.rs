@@ -33,6 +33,7 @@ mod request_changes;
 mod routes;
 pub mod table;
 mod texts;
+mod token_demand;
 
 use idempotency_manifest::Manifest;
 
@@ -47,6 +48,7 @@ pub use self::rate_limit::is_movable_limit;
 use self::reader::{Reader, Side};
 pub use self::routes::RouteChecker;
 use self::table::{ApiMessage, Source};
+pub use self::token_demand::TokenDemand;
 use crate::envoy::{ConnectionManager, HttpFilter, Listener};
 
 /// How the execution listener finds a request's route.

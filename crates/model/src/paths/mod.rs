@@ -7,6 +7,7 @@
 //! [automata](crate::automaton) together. [`route_table`] asks this for each route of a table, and
 //! [`combinations`] compares many rules at once.
 
+pub mod cluster_choice;
 pub mod combinations;
 pub mod first_match;
 pub mod keyed;

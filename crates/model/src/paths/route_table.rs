@@ -190,6 +190,20 @@ impl<'w, 'm> VisitedRoute<'w, 'm> {
         self.find(rules, |_| true).0
     }
 
+    /// Whether a rule may apply on the route. Unlike [`Self::overlap`], it leaves out a catch-all
+    /// behind the rule's own route, which gets only other spellings such as `/PAYMENTS`.
+    pub(crate) fn is_covered_as_written(&self, rules: &RuleSet) -> bool {
+        let is_named = self.route().named_rule().is_some();
+        let reaches_route = |rule: &Rule| {
+            let written = PathSet::from_rule_as_written(&rule.matcher.path);
+            let mut methods = rule.matcher.methods.iter();
+            methods
+                .any(|method| self.has_method(method) && !self.host.takes_paths(method, &written))
+        };
+
+        self.find(rules, |rule| is_named || reaches_route(rule)).0 != Overlap::No
+    }
+
     /// Finds a wanted rule that passes `test` and applies on this route, and says how certain that
     /// is. A rule named in the route's metadata replaces the comparison of paths. No rule applies
     /// on a route that is switched off or shadowed by an earlier one.
