@@ -87,6 +87,8 @@ pub struct Preamble {
     pub has_several_listeners: bool,
     /// Whether the store may have records of `run` with flags, which compares bodies byte by byte.
     pub has_records_of_flags: bool,
+    /// The headers by which the user's routes choose a cluster. They count in the fingerprint.
+    pub routing_headers: Vec<String>,
 }
 
 /// The embedded store.
@@ -172,6 +174,17 @@ impl Preamble {
     /// These labels, or none for the embedded store, which doesn't keep them.
     pub fn labels(&self, words: &[LabelWord]) -> LabelList {
         LabelList::new(if self.memory.is_none() { words } else { &[] })
+    }
+
+    /// The member `headers` of `fingerprint`, if there are such headers.
+    fn fingerprint_headers(&self) -> Option<String> {
+        let names: Vec<String> = self
+            .routing_headers
+            .iter()
+            .map(|name| Scalar::json(name).to_string())
+            .collect();
+
+        (!names.is_empty()).then(|| format!("headers: [{}]", names.join(", ")))
     }
 
     /// The value of `fingerprint.authority`.

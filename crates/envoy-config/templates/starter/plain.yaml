@@ -56,7 +56,10 @@ defaults:
   {%- if head.has_records_of_flags %}
   # `previous` fits the records that `run` has stored without this file. You can remove it once they have expired.
   {%- endif %}
-  fingerprint: { authority: {{ head.authority() }}, body: { as: value }{% if head.has_records_of_flags %}, previous: [{ authority: host }]{% endif %} }
+  {%- if !head.routing_headers.is_empty() %}
+  {% include "starter/routing-headers.yaml" %}
+  {%- endif %}
+  fingerprint: { authority: {{ head.authority() }}{% if let Some(headers) = head.fingerprint_headers() %}, {{ headers }}{% endif %}, body: { as: value }{% if head.has_records_of_flags %}, previous: [{ authority: host }]{% endif %} }
   {%- else %}
   fingerprint: { authority: {{ head.authority() }} }
   {%- endif %}

@@ -1,5 +1,5 @@
 {{ head }}
-{%- if has_apis || !labels.words.is_empty() || head.is_shadow || head.namespace.is_some() %}
+{%- if has_apis || !labels.words.is_empty() || head.is_shadow || head.namespace.is_some() || !head.routing_headers.is_empty() %}
 
 defaults:
   {%- if head.is_shadow %}
@@ -11,7 +11,13 @@ defaults:
   {#- A webhook's scope has the port, so its fingerprint makes no difference. #}
   {%- if has_apis %}
   {% include "starter/port.yaml" %}
-  fingerprint: { authority: {{ head.authority() }}, body: { as: value } }
+  {%- if !head.routing_headers.is_empty() %}
+  {% include "starter/routing-headers.yaml" %}
+  {%- endif %}
+  fingerprint: { authority: {{ head.authority() }}{% if let Some(headers) = head.fingerprint_headers() %}, {{ headers }}{% endif %}, body: { as: value } }
+  {%- else if let Some(headers) = head.fingerprint_headers() %}
+  {% include "starter/routing-headers.yaml" %}
+  fingerprint: { {{ headers }} }
   {%- endif %}
   {%- if !labels.words.is_empty() %}
   {{ labels|indent(2) }}

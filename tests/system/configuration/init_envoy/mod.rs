@@ -5,9 +5,11 @@
 
 mod advice;
 mod changes;
+mod credentials;
 mod defaults;
 mod ejection;
 mod mistakes;
+mod routing_headers;
 mod settings;
 mod tokens;
 
@@ -16,6 +18,7 @@ use testkit::cli::{Ended, run_in};
 use testkit::files::read;
 use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
+use testkit::{Envoy, FakeService, move_cluster};
 
 /// It has `jwt_authn` without `payload_in_metadata`, and no admin interface.
 const SHOP: &str = include_str!("../into/shop.yaml");
@@ -66,6 +69,18 @@ impl Folder {
         self.run("protect --offline")
             .expect(0, "wrote protected.yaml");
         parse_yaml(&self.text("protected.yaml"))
+    }
+
+    /// Runs `protect`, and starts its output with these clusters and their services.
+    async fn start(&self, clusters: &[(&str, &FakeService)]) -> Envoy {
+        let mut bootstrap = self.protect();
+        let module = self.0.path().join("idempotency.wasm");
+        testkit::replace_text(&mut bootstrap, "idempotency.wasm", module.to_str().unwrap());
+        for (name, service) in clusters {
+            move_cluster(&mut bootstrap, name, service.addr());
+        }
+
+        Envoy::shipped(bootstrap).native(false).start().await
     }
 }
 

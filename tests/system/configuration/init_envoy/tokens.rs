@@ -5,9 +5,9 @@
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use ring::hmac;
-use serde_json::json;
+use serde_json::{Value, json};
 use testkit::manifests::edit;
-use testkit::{Envoy, FakeService, Protocol, Redis, ask, exit, move_cluster, new_payment};
+use testkit::{FakeService, Protocol, Redis, ask, exit, new_payment};
 
 use super::{Folder, PAYMENTS, REDIS, SHOP};
 
@@ -15,13 +15,16 @@ use super::{Folder, PAYMENTS, REDIS, SHOP};
 const SECRET: &[u8] = b"0123456789abcdef0123456789abcdef";
 const ISSUER: &str = "issuer: issuer";
 
-/// Returns an `authorization` value with a JWT that is signed with [`SECRET`].
-fn bearer(issuer: &str, subject: &str) -> String {
-    let claims = json!({ "iss": issuer, "sub": subject }).to_string();
+pub(super) fn bearer(issuer: &str, subject: &str) -> String {
+    bearer_with(&json!({ "iss": issuer, "sub": subject }))
+}
+
+/// Returns an `authorization` value with a JWT of these claims, signed with [`SECRET`].
+pub(super) fn bearer_with(claims: &Value) -> String {
     let signed = format!(
         "{}.{}",
         BASE64.encode(r#"{"alg":"HS256"}"#),
-        BASE64.encode(claims)
+        BASE64.encode(claims.to_string())
     );
     let signature = hmac::sign(
         &hmac::Key::new(hmac::HMAC_SHA256, SECRET),
@@ -62,11 +65,7 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
     let folder = Folder::with(&edit(&shop, "{ provider_name: login }", lenient));
     folder.settings(&format!("--store redis://{} {PAYMENTS}", redis.addr()));
 
-    let mut bootstrap = folder.protect();
-    let module = folder.0.path().join("idempotency.wasm");
-    testkit::replace_text(&mut bootstrap, "idempotency.wasm", module.to_str().unwrap());
-    move_cluster(&mut bootstrap, "shop", service.addr());
-    let envoy = Envoy::shipped(bootstrap).native(false).start().await;
+    let envoy = folder.start(&[("shop", &service)]).await;
 
     let (key, payment) = new_payment("/payments");
 

@@ -166,16 +166,23 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args.rules.scope.is_none() && rules.needs_caller() {
         return Err(missing_scope());
     }
-    let draft = if let Some(bootstrap) = &args.envoy {
+    let mut draft = if let Some(bootstrap) = &args.envoy {
         envoy::draft(args, bootstrap, &mut rules, output)?
     } else if args.recipe.is_empty() {
         draft_starter(args)?
     } else {
         draft_recipes(args, &mut rules)?
     };
-    let mut yaml = draft.render(args, &rules, true)?;
 
     let name = args.file.display().to_string();
+    if let Some(bootstrap) = &args.envoy {
+        // Only loaded rules can tell which routes they cover.
+        let drafted = parse(&name, &draft.render(args, &rules, true)?)?;
+        draft.preamble.routing_headers =
+            envoy::check_routes(args, bootstrap, &load(&drafted, output)?)?;
+    }
+
+    let mut yaml = draft.render(args, &rules, true)?;
     let file = parse(&name, &yaml)?;
     let config = load(&file, output)?;
     let report = StoreReport::ask(&file, &config);

@@ -68,6 +68,17 @@ pub fn caller(
     })
 }
 
+/// The error for a scope with a credential, where a claim can name each caller.
+pub fn credential_refusal(bootstrap: &Path) -> Failure {
+    Failure::usage(format!(
+        "--scope: nothing was written, because {} demands a token for these requests. A token or a cookie can change \
+         between a request and its retry. The retry then doesn't get the stored response, and may run again\n  -> pass \
+         --scope jwt:sub, which stays the same when a token is refreshed. If several callers share one sub, name a \
+         claim that tells them apart instead",
+        bootstrap.display()
+    ))
+}
+
 /// Fails, with a line, if no one scope can tell the callers of these providers apart.
 fn check_providers(providers: &[&TokenProvider]) -> Result<(), (usize, String)> {
     let mut keyed = providers

@@ -2,6 +2,7 @@
 
 mod claims;
 pub mod private;
+mod routing_headers;
 mod section;
 mod store;
 
@@ -9,7 +10,8 @@ use std::path::Path;
 
 use envoy_config::defaults::{RATE, RECORD_TTL};
 use envoy_config::starter::{Caller, Preamble};
-use idempotency_insert::Survey;
+use idempotency::config::Config;
+use idempotency_insert::{CoveredRoutes, Survey};
 use idempotency_manifest::File;
 
 use self::store::Demand;
@@ -67,6 +69,26 @@ pub fn draft(
         preamble,
         earlier_file: None,
     })
+}
+
+/// Compares the drafted rules of `config` with the routes that they cover. Fails if the scope doesn't
+/// fit those routes, and otherwise returns the headers that the fingerprint needs.
+pub fn check_routes(
+    args: &Args,
+    bootstrap: &Path,
+    config: &Config,
+) -> Result<Vec<String>, Failure> {
+    let file = File::read(bootstrap)?;
+    let routes = CoveredRoutes::from_file(&file, &args.listener, config)
+        .map_err(|error| insertion::failure(error, &file.name))?;
+
+    if routes.has_token_beside_credential {
+        return Err(claims::credential_refusal(bootstrap));
+    }
+    Ok(routing_headers::for_fingerprint(
+        routes.choosing_headers,
+        config,
+    ))
 }
 
 fn read(args: &Args, bootstrap: &Path) -> Result<Survey, Failure> {
