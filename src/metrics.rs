@@ -50,6 +50,8 @@ metrics! {
         FingerprintFallback = "fingerprint.fallback",
         /// 424: the execution with this key failed or was abandoned.
         FailedReplies = "failed_replies",
+        /// 424: the same request has run with another credential. No payment is blocked.
+        OtherCredential = "other_credential",
         /// 409: the request has completed, but its response was not stored.
         NotKeptReplies = "not_kept_replies",
         /// 409: the stored response can't be decrypted with the keys of `protect`.
@@ -83,9 +85,9 @@ metrics! {
         /// `allow_on_headers_stop_iteration` is probably missing. Also requests whose body no body
         /// reader provides.
         StopIterationMissing = "headers_stop_iteration_missing",
-        /// Executions whose retry may come as another caller, and run again: the response rewrites
-        /// the scope's cookie, or the scope has a signature in `authorization`, or a claim or
-        /// header such as `jti` or `x-request-id`.
+        /// Executions whose retry may come as another caller, and run again: the scope has a claim
+        /// or header such as `jti` or `x-request-id`. Also those whose key gets no mark, if the
+        /// response rewrites the scope's cookie or `authorization` is a signature.
         ScopeUnstable = "scope_unstable",
         /// Abandoned records that a retry took over.
         Takeovers = "takeovers",
@@ -193,6 +195,9 @@ metrics! {
         ShadowMismatchByBytesOnly = "shadow.mismatch_by_bytes_only",
         /// Shadow mode: would have got 424.
         ShadowFailedReplies = "shadow.failed_replies",
+        /// Shadow mode: would have got 424, because the same request has run with another
+        /// credential.
+        ShadowOtherCredential = "shadow.other_credential",
         /// Shadow mode: would have got 409 response-not-kept.
         ShadowNotKeptReplies = "shadow.not_kept_replies",
         /// Shadow mode: would have been refused before it ran, also because the store is full.
@@ -228,7 +233,7 @@ metrics! {
         /// The sum of the TTLs of all new records, also in shadow mode. Its rate is the number of
         /// records that the store will hold if the traffic stays as it is.
         RecordSeconds = "capacity.record_seconds",
-        /// The same sum for the bytes of the responses. Shadow mode counts them before compression.
+        /// The same sum for the bytes of responses and marks. Shadow mode counts them before compression.
         ResponseByteSeconds = "capacity.response_byte_seconds",
         /// The time over which these two sums were taken.
         ObservedSeconds = "capacity.observed_seconds",

@@ -112,6 +112,8 @@ RUST
     edit src/response/source.rs 'if details == VIA_UPSTREAM {' 'if details == VIA_UPSTREAM || crate::planted("own_replies_stored") {'
     edit src/exchange/claiming.rs '&& found != fingerprint' \
         '&& found != fingerprint && !crate::planted("no_fingerprint_check")'
+    edit src/store/marking/steps.rs 'match refusal_by(record) {' \
+        'match refusal_by(record).filter(|_| !crate::planted("mark_refuses_nothing")) {'
     edit src/exchange/completed.rs 'reply.content.truncate(body.end);' \
         'reply.content.truncate(body.end.saturating_sub(usize::from(crate::planted("replayed_body_cut"))));'
     edit src/exchange/saving.rs 'Gate::HoldRequest' \
@@ -241,6 +243,7 @@ plant_native order_of_items_ignored values::a_retry_that_is_serialised_anew_is_r
 plant_native missing_reader_passes body_reader::without_a_reader_in_front
 plant_native second_message_passes grpc::calls::the_first_byte_of_a_second_message_is_refused_before_any_claim
 plant_native success_released_without_consent control::outcomes::a_success_is_released_only_with_consent
+plant_native mark_refuses_nothing marks::table::a_retry_with_a_new_token_gets_424
 plant_native unbounded_callback overload::a_stall_under_700_requests
 plant_native no_window overload::large_responses_on_a_slow_path
 # Each of these takes a build of its own, and minutes: `tests/planted-bugs.sh cas_none`.

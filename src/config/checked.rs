@@ -14,8 +14,8 @@ use super::matcher::Matcher;
 use super::refusals::{Refusals, Statuses};
 use super::scope::Scope;
 use super::settings::{
-    BodyFrom, Commit, Dialect, InFlight, KeyPolicy, Limits, MissingKey, Mode, OnAbandoned,
-    OnFailure, OnStoreError, RecordFormat, SealKey, Unprotectable, WhenFull,
+    BodyFrom, Commit, Dialect, InFlight, KeyPolicy, Limits, MarkKeys, MissingKey, Mode,
+    OnAbandoned, OnFailure, OnStoreError, RecordFormat, SealKey, Unprotectable, WhenFull,
 };
 use super::statuses::StatusRules;
 use crate::clock::UnixTime;
@@ -180,6 +180,8 @@ pub struct Rule {
     pub upgrade: Unprotectable,
     pub namespace: String,
     pub scope: Scope,
+    /// `None` unless the scope has a credential.
+    pub mark_keys: MarkKeys,
     pub max_scope_length: usize,
     pub fingerprint: FingerprintSpec,
     /// Earlier values of `fingerprint`, with which stored records may have been made.

@@ -48,8 +48,9 @@ pub use reader::problem::{ConfigError, ConfigErrorKind, ConfigErrors};
 pub use refusals::{RefusalFormat, Refusals, Statuses};
 pub use scope::{CertificateField, Scope, ScopePart};
 pub use settings::{
-    BodyFrom, Commit, Dialect, InFlight, KeyFormat, KeyPolicy, KeySyntax, Limits, MissingKey, Mode,
-    OnAbandoned, OnFailure, OnStoreError, RecordFormat, SealKey, Unprotectable, WhenFull,
+    BodyFrom, Commit, Dialect, InFlight, KeyFormat, KeyPolicy, KeySyntax, Limits, MarkKeys,
+    MissingKey, Mode, OnAbandoned, OnFailure, OnStoreError, RecordFormat, SealKey, Unprotectable,
+    WhenFull,
 };
 pub use statuses::{StatusMeaning, StatusRules};
 pub use template::RefusalValues;

@@ -40,6 +40,14 @@ pub enum ScopePart {
     Cookie(String),
 }
 
+impl Scope {
+    /// Whether a part is a credential, which may change between a request and its retry.
+    #[must_use]
+    pub fn has_credential(&self) -> bool {
+        matches!(self, Self::Parts(parts) if parts.iter().any(ScopePart::is_credential))
+    }
+}
+
 impl ScopePart {
     /// Whether its value lets a client act as the caller.
     #[must_use]

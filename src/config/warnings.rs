@@ -9,8 +9,8 @@ use super::reader::problem::{ConfigWarning, Problems};
 use super::reader::value::{SizeLimit, shown};
 use super::scope::{CertificateField, Scope, ScopePart};
 use super::settings::{
-    Dialect, InFlight, LimitSettings, MissingKey, OnFailure, OnStoreError, ProtectSettings,
-    RuleSettings, SQL_STORE_TIMEOUT, SharedSettings, StoreSettings, in_rule,
+    Dialect, InFlight, LimitSettings, MarkKeys, MissingKey, OnFailure, OnStoreError,
+    ProtectSettings, RuleSettings, SQL_STORE_TIMEOUT, SharedSettings, StoreSettings, in_rule,
 };
 use super::statuses::ListedStatus;
 use crate::encoding::json_pointer::Selection;
@@ -292,22 +292,33 @@ fn warn_about_scope(rule: &SharedSettings, problems: &mut Problems) {
     }
 
     for part in parts {
-        warn_about_changing_part(part, at, problems);
+        warn_about_changing_part(part, rule.mark_keys.value(), at, problems);
     }
 }
 
 /// Warns about a part of a scope that can change between a request and its retry.
-fn warn_about_changing_part(part: &ScopePart, at: &str, problems: &mut Problems) {
+fn warn_about_changing_part(
+    part: &ScopePart,
+    mark_keys: Option<MarkKeys>,
+    at: &str,
+    problems: &mut Problems,
+) {
+    let runs_again = match mark_keys {
+        Some(MarkKeys::Random) | None => {
+            "still runs again if its key is not random, or if its body has changed too"
+        }
+        Some(MarkKeys::All) => "still runs again if its body has changed too",
+        Some(MarkKeys::None) => "runs again, because mark_keys is \"none\"",
+    };
+
     match part {
         ScopePart::Authorization => problems.warn(
             at,
-            "the authorization header changes when the credential does, and a retry then runs again: \
-             prefer a stable claim, such as {\"jwt_claim\": \"sub\", \"metadata_key\": \"…\"}",
+            format_args!("a retry with a new credential {runs_again}"),
         ),
         ScopePart::Cookie(_) => problems.warn(
             at,
-            "a new or rewritten session cookie is a new caller, whose retry runs again; and a replay outlives a logout, \
-             because the service doesn't see the retry",
+            format_args!("a retry with a new session cookie {runs_again}"),
         ),
         ScopePart::PeerCertificate(CertificateField::Sha256) => problems.warn(
             at,

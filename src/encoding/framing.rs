@@ -22,6 +22,17 @@ impl<'a> Reader<'a> {
         self.0.split_off(..length)
     }
 
+    /// Takes what [`frame_length`] has made.
+    pub fn length(&mut self) -> Option<usize> {
+        usize::try_from(u64::from_le_bytes(*self.array()?)).ok()
+    }
+
+    /// Takes a piece that follows its length.
+    pub fn framed(&mut self) -> Option<&'a [u8]> {
+        let length = self.length()?;
+        self.take(length)
+    }
+
     /// Takes the next `N` bytes.
     pub fn array<const N: usize>(&mut self) -> Option<&'a [u8; N]> {
         self.take(N)?.first_chunk()

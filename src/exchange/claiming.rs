@@ -18,8 +18,8 @@ use crate::quota::budget::{QuotaError, Reservation};
 use crate::record::{ClaimTerms, in_flight_ttl};
 use crate::request::fingerprint::{Fingerprint, RequestDigests};
 use crate::request::key::StoreKey;
-use crate::response::refusal::{Problem, retry_after_seconds};
-use crate::store::{Claim, ClaimRef, ClaimReply, StoreError, Write};
+use crate::response::refusal::{OTHER_CREDENTIAL, Problem, retry_after_seconds};
+use crate::store::{Claim, ClaimRef, ClaimReply, FirstRequest, StoreError, Write};
 
 const FIRST_POLL: Duration = Duration::from_millis(25);
 const MAX_POLL: Duration = Duration::from_secs(1);
@@ -95,6 +95,9 @@ fn request_claim_as(
         key: request.key,
         terms,
         provenance: request.provenance.clone(),
+        mark: request
+            .mark
+            .map(|mark| mark.name(fingerprint.bytes(), &cx.refusal_context.variant)),
     };
     cx.push(Effect::Store(StoreOp::Claim(claim)));
 
@@ -142,7 +145,7 @@ impl Claiming {
     ) -> State {
         if answer
             .as_ref()
-            .is_ok_and(|reply| reply.fingerprint().is_some())
+            .is_ok_and(|reply| !matches!(reply, ClaimReply::Claimed { .. }))
         {
             self.request.pass_turn_on(cx);
         }
@@ -264,7 +267,27 @@ impl Claiming {
             ClaimReply::Completed { response, .. } => {
                 self.request.answer_completed(&fingerprint, response, cx)
             }
+            ClaimReply::OtherCredential(first) => self.on_other_credential(first, cx),
         }
+    }
+
+    /// Handles a request that has already come with another credential. It never gets that
+    /// request's response, which may be private to the other credential.
+    fn on_other_credential(mut self, first: FirstRequest, cx: &mut StepContext<'_>) -> State {
+        let (status, executed_as) = match first {
+            FirstRequest::InFlight { elapsed, remaining } => {
+                // This owner's claim has been released, so a further one needs another owner.
+                self.request.owner = self.request.owner.successor();
+                return self.on_in_flight(elapsed, remaining, cx);
+            }
+            FirstRequest::Abandoned { request } => (0, request),
+            FirstRequest::Ended { status, request } => (status, request),
+        };
+
+        let problem = Problem::OtherCredential { status };
+        let rejection = Rejection::new(problem, Counter::OtherCredential);
+        self.request
+            .refuse_claim(OTHER_CREDENTIAL, rejection, &executed_as, cx)
     }
 
     /// Executes the request, unless its record exceeds a quota or its key is too old.
@@ -339,6 +362,9 @@ impl Claiming {
             StoreError::Full => request.refuse_over_quota(QuotaError::Full, cx),
             StoreError::OverShare => request.refuse_over_quota(QuotaError::OverShare, cx),
             StoreError::Interrupted => {
+                if request.mark.is_some() {
+                    request.release(request.claim_ref(fingerprint, 1), cx);
+                }
                 request.refuse_claim("store_unavailable", unavailable, "", cx)
             }
             StoreError::Unreadable => {
@@ -371,11 +397,13 @@ impl Claiming {
         let attempt = match answer {
             Ok(ClaimReply::Claimed { attempt }) => *attempt,
             Err(StoreError::Unavailable) => 1,
+            Err(StoreError::Interrupted) if self.request.mark.is_some() => 1,
             Ok(
                 ClaimReply::InFlight { .. }
                 | ClaimReply::Abandoned { .. }
                 | ClaimReply::Completed { .. }
-                | ClaimReply::Failed { .. },
+                | ClaimReply::Failed { .. }
+                | ClaimReply::OtherCredential(_),
             )
             | Err(
                 StoreError::Full

@@ -10,7 +10,7 @@ use crate::request::fingerprint::Fingerprint;
 use crate::response::mcp::replay_to;
 use crate::response::outcome::ClaimEnd;
 use crate::response::refusal::Problem;
-use crate::response::replay::{FIRST_TIME, FIRST_TRACE, replay};
+use crate::response::replay::{FIRST_TIME, FIRST_TRACE, is_execution_report, replay};
 
 impl Request {
     /// Replays the stored response `encoded`. Refuses the request instead if the response is
@@ -38,6 +38,9 @@ impl Request {
             cx.log_with_key("store_unreadable", &self.rule, 0, &self.key);
             return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, &self.key);
         };
+        if !cx.refusal_context.variant.matches(&stored.headers) {
+            return self.refuse_mismatch(&self.key, None, cx);
+        }
         if stored.body.is_none() {
             return self.answer_not_kept(not_kept(stored.status, &stored.headers), cx);
         }
@@ -76,6 +79,7 @@ impl Request {
 fn not_kept(status: u16, headers: &[(&[u8], &[u8])]) -> Problem {
     let headers = headers
         .iter()
+        .filter(|(name, _)| !is_execution_report(name))
         .map(|(name, value)| (name.to_vec(), value.to_vec()))
         .collect();
     Problem::ResponseNotKept {

@@ -8,8 +8,10 @@ use super::{Handover, NotDispatched, PendingReplay, StoreAnswer, Target};
 use crate::clock::Timestamp;
 use crate::config::Rule;
 use crate::metrics::Counter;
+use crate::record::Owner;
 use crate::response::reply::LocalReply;
-use crate::store::{Claim, ClaimRef, Store, Write};
+use crate::store::tables::Tables;
+use crate::store::{Claim, ClaimRef, Store as _, Write};
 
 /// An action for the worker. Effects are applied in order.
 #[derive(Debug)]
@@ -84,16 +86,22 @@ pub enum StoreOp {
     Renew(ClaimRef, Write),
     /// Complete, fail or release: the claim's end.
     End(ClaimRef, Write),
+    /// Remove the mark of this owner's claim, if it has one. No answer follows.
+    RemoveMark(Owner),
 }
 
 impl StoreOp {
     /// Runs the operation on a store that answers at once.
-    pub fn apply_to(self, store: &mut (impl Store + ?Sized), now: Timestamp) -> StoreAnswer {
-        match self {
+    pub fn apply_to(self, store: &mut Tables, now: Timestamp) -> Option<StoreAnswer> {
+        Some(match self {
             Self::Claim(claim) => StoreAnswer::Claim(store.claim(&claim, now)),
             Self::Renew(claim, write) => StoreAnswer::Renew(store.write(&claim, &write, now)),
             Self::End(claim, write) => StoreAnswer::End(store.write(&claim, &write, now)),
-        }
+            Self::RemoveMark(owner) => {
+                store.remove_mark(&owner, now);
+                return None;
+            }
+        })
     }
 }
 
@@ -282,12 +290,12 @@ impl Warning {
                 "requests are refused, because a part of the scope is missing: the client or an earlier filter has to provide it"
             }
             Self::CookieRewritten => {
-                "a retry can run again, because a response gives the scope's cookie a new value, and that is a new caller. Use \
-                 a cookie that stays the same from the login on"
+                "a retry can run again, because its key is not random and a response gives the scope's cookie a new value. Have \
+                 clients send a UUID as the key"
             }
             Self::CredentialsSigned => {
-                "a retry can run again, because clients sign each request anew in authorization, and each signature is a new \
-                 caller. Use a header with the account that a gateway has verified"
+                "a retry can run again, because its key is not random and clients sign each request anew in authorization. Have \
+                 clients send a UUID as the key"
             }
             Self::ScopeOfOneRequest => {
                 "a retry can run again, because the scope has a claim or a header that is new in each token or request, and that \

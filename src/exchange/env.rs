@@ -8,7 +8,6 @@ use super::outages::Outages;
 use super::records::{QuotaFills, Records};
 use super::reservation::reserve_for;
 use super::service_route::LatestSuccesses;
-use super::shadow::ShadowTable;
 use crate::clock::{Timestamp, UnixTime};
 use crate::config::{BodyFrom, Config, Execution, RecordFormat, Rule, StoreConfig};
 use crate::http::headers::HeaderBlock;
@@ -23,6 +22,7 @@ use crate::request::fingerprint::Fingerprint;
 use crate::request::key::StoreKey;
 use crate::request::scope::have_one_caller;
 use crate::response::outage::ProbeResult;
+use crate::store::tables::Tables;
 
 #[derive(Debug)]
 pub struct ExchangeEnv {
@@ -32,7 +32,7 @@ pub struct ExchangeEnv {
     /// Records in a remote store.
     pub records: Records,
     /// The records of rules in shadow mode, if the store is embedded.
-    pub shadow_table: Option<ShadowTable>,
+    pub shadow_tables: Option<Tables>,
     /// All requests have the same scope, so no room has to be left for other callers.
     pub(super) has_one_caller: bool,
     /// Bytes of responses, from their capture until the store has answered.
@@ -87,7 +87,7 @@ impl ExchangeEnv {
             held: Budget::new(held_bytes(&config)),
             reserve: reserve_for(config.limits.detached_bytes),
             shadow_held: Budget::new(config.limits.held_bytes),
-            shadow_table: None,
+            shadow_tables: None,
             has_one_caller: have_one_caller(&config.rules),
             waiters: Budget::new(u64::from(config.limits.waiters)),
             service_waiters: Budget::new(u64::from(config.limits.waiters / 2)),
@@ -136,9 +136,14 @@ impl ExchangeEnv {
         }
     }
 
-    /// Whether the records of `rule` have labels. The embedded store keeps none.
+    /// Whether the records of `rule` have the labels that it lists.
     pub(super) const fn stores_labels(&self, rule: &Rule) -> bool {
-        !rule.labels.is_empty() && matches!(self.config.store, StoreConfig::Redis(_))
+        !rule.labels.is_empty() && self.has_store_for_labels()
+    }
+
+    /// The embedded store keeps no labels.
+    pub(super) const fn has_store_for_labels(&self) -> bool {
+        matches!(self.config.store, StoreConfig::Redis(_))
     }
 
     /// Compresses a response for the store, if the record format asks for it, and notes the work.

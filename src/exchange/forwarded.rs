@@ -190,6 +190,7 @@ impl Forwarded {
                 started,
                 protected,
                 is_guarded: false,
+                variant: cx.refusal_context.variant,
             }));
             return State::Done;
         }

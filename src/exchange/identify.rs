@@ -10,7 +10,7 @@ use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
 use crate::request::fingerprint::{FingerprintHasher, Found};
 use crate::request::grpc::CallError;
-use crate::request::key::{IdempotencyKey, KeyError, StoreKey, parse_key};
+use crate::request::key::{IdempotencyKey, KeyError, MarkStem, StoreKey, parse_key};
 use crate::request::key_sources::{HeadValues, places};
 use crate::request::payload::CanonicalizeError;
 use crate::request::policy::{Bypass, is_between_rules, misspelt_method, protocol_bypass};
@@ -38,6 +38,17 @@ impl Unclaimed {
 pub(super) struct Identity {
     pub client_key: IdempotencyKey,
     pub key: StoreKey,
+    pub mark: Option<MarkStem>,
+}
+
+impl Identity {
+    fn new(rule: &Rule, scope: &ScopeValues, client_key: IdempotencyKey) -> Self {
+        Self {
+            key: StoreKey::under(rule, scope, &client_key),
+            mark: MarkStem::under(rule, scope, &client_key),
+            client_key,
+        }
+    }
 }
 
 /// The partial identity of a request whose key may be in its body.
@@ -61,10 +72,7 @@ impl PartialIdentity {
         }
 
         let client_key = require_key(rule, key, now)?;
-        Ok(Identity {
-            key: StoreKey::under(rule, &self.scope, &client_key),
-            client_key,
-        })
+        Ok(Identity::new(rule, &self.scope, client_key))
     }
 }
 
@@ -126,9 +134,9 @@ pub(super) fn identify(
         return Err(Unclaimed::Refused(too_large(rule)));
     }
 
-    let key = StoreKey::under(rule, &scope, &client_key);
+    let identity = Identity::new(rule, &scope, client_key);
     let partial_identity = head_values.map(|head| PartialIdentity { scope, head });
-    Ok((Identity { client_key, key }, partial_identity))
+    Ok((identity, partial_identity))
 }
 
 /// Counts a gRPC call or an upgrade that passes unprotected although it has a key.

@@ -20,6 +20,7 @@ use crate::metrics::Counter;
 use crate::record::encryption::LabelPart;
 use crate::record::{Provenance, Reason, in_flight_ttl};
 use crate::request::key::IdempotencyKey;
+use crate::request::variant::Variant;
 use crate::response::capture::Capture;
 use crate::response::outcome::{ClaimEnd, Outcome, claim_end};
 use crate::response::refusal::Problem;
@@ -102,6 +103,7 @@ impl Lease {
     pub fn note_response(&mut self, response: &Capture, cx: &mut StepContext<'_>) {
         self.terms = response.verdict().terms;
         report_ignored_control_header(response.verdict(), &self.rule, cx);
+        cx.remove_mark_if_declined(response, &self.rule, self.claim.owner);
         if let Some(error) = response.temporary_error() {
             cx.count(Counter::StoredWithRetryAfter);
             let advice = error.advice(&self.rule);
@@ -183,6 +185,7 @@ pub struct Handover {
     pub(super) protected: bool,
     /// Whether the route of the next pass is marked as guarded.
     pub(super) is_guarded: bool,
+    pub(super) variant: Variant,
 }
 
 impl Handover {
@@ -227,6 +230,7 @@ impl Handover {
             started,
             protected,
             is_guarded,
+            ..
         } = self;
         lease.ran_before = Some(Reason::Redirected);
         // The reply to a pending renewal goes to the pass that requested it.

@@ -24,7 +24,7 @@ use crate::record::Owner;
 use crate::record::encryption::LabelPart;
 use crate::request::fingerprint::FingerprintHasher;
 use crate::request::grpc::{PREFIX_BYTES, is_call};
-use crate::request::labels::LabelReader;
+use crate::request::labels::{LabelReader, with_mark};
 use crate::response::refusal::Problem;
 use crate::response::refusal_reply::MAX_ORIGIN_BYTES;
 
@@ -165,6 +165,7 @@ fn finish_and_claim(
             Ok(identity) => {
                 request.client_key = identity.client_key;
                 request.key = identity.key;
+                request.mark = identity.mark;
             }
             Err(why) => {
                 return refuse_or_bypass(why, &request.rule, request.to_strip.into_own(), cx);
@@ -176,9 +177,19 @@ fn finish_and_claim(
         return cx.reject(Rejection::no_room(why), &request.rule);
     }
 
-    if let Some(labels) = labels
-        && let Some(json) = labels.finish(&request.rule, &request.client_key)
+    let is_sealed = cx.env.protection.is_sealing();
+    let mut json =
+        labels.and_then(|labels| labels.finish(&request.rule, &request.client_key, is_sealed));
+    if let Some(mark) = &request.mark
+        && cx.env.has_store_for_labels()
     {
+        let fingerprint = cx.env.protection.fingerprint(digests.current);
+        json = Some(with_mark(
+            json,
+            &mark.name(fingerprint.bytes(), &cx.refusal_context.variant),
+        ));
+    }
+    if let Some(json) = json {
         let sealed =
             cx.env
                 .protection
@@ -219,6 +230,7 @@ impl Request {
 
         Self {
             key: identity.key,
+            mark: identity.mark,
             client_key: identity.client_key,
             owner,
             provenance: cx.env.provenance(&rule, head.headers),

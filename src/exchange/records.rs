@@ -11,11 +11,16 @@ use crate::quota::demand::Demand;
 use crate::quota::fill::Fill;
 use crate::quota::usage::{Charge, Usage, Witness};
 use crate::record::Owner;
+use crate::record::mark::life_for;
 use crate::response::replay::{bare_tombstone_of, tombstone_of};
+use crate::store::marking::RecordLife;
 use crate::store::{ClaimRef, Write};
 
 /// How often the claims that ended without their exchange are forgotten.
 const SWEEP_PAUSE: Duration = Duration::from_secs(60);
+
+/// What a mark takes at most in any store, with its key and its indexes.
+const STORED_MARK_BYTES: u64 = 200;
 
 /// The configured usage counters.
 #[derive(Default)]
@@ -24,7 +29,7 @@ pub struct Records {
     enforced: Option<Usage>,
     /// The records of rules in shadow mode, which must not use up the room of the others.
     shadow: Option<Usage>,
-    /// The bytes of the responses.
+    /// The bytes of the responses and the marks.
     bytes: Option<Usage>,
     /// The bytes of the labels, which only open records have.
     labels: Option<Usage>,
@@ -159,6 +164,29 @@ impl Records {
             return tombstone;
         }
         bare_tombstone_of(&response).unwrap_or(response)
+    }
+
+    /// Counts the mark of a claim that has ended with `write` among the bytes, if they have room. One
+    /// that doesn't fit is still bounded, by the quota for its record.
+    pub(super) fn count_mark(
+        &mut self,
+        claim: &ClaimRef,
+        write: &Write,
+        mode: Mode,
+        now: Timestamp,
+    ) {
+        let RecordLife::Final(ttl) = RecordLife::after(write) else {
+            return;
+        };
+        let life = life_for(ttl);
+        self.byte_demand.add(STORED_MARK_BYTES, life);
+
+        if mode == Mode::Enforce
+            && let Some(usage) = &mut self.bytes
+        {
+            let charge = Charge::for_ended_claim(claim, STORED_MARK_BYTES, life, now);
+            let _ = usage.admit(charge, now);
+        }
     }
 
     /// Counts the record of a new claim.

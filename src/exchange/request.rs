@@ -10,7 +10,7 @@ use crate::http::header_names::{COPIES, REMOVED};
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Reservation;
 use crate::record::{Owner, Provenance};
-use crate::request::key::{IdempotencyKey, StoreKey};
+use crate::request::key::{IdempotencyKey, MarkStem, StoreKey};
 
 /// The request data that the exchange needs after the headers callback.
 #[derive(Debug)]
@@ -18,6 +18,7 @@ pub(super) struct Request {
     pub rule: Rc<Rule>,
     pub client_key: IdempotencyKey,
     pub key: StoreKey,
+    pub mark: Option<MarkStem>,
     pub owner: Owner,
     pub provenance: Rc<Provenance>,
     pub origin: Option<Vec<u8>>,

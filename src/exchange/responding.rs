@@ -87,7 +87,7 @@ impl Forwarded {
         }
 
         if let Some(headers) = headers {
-            cx.warn_of_unstable_scope(&lease.rule, headers);
+            cx.warn_of_unstable_scope(&lease.rule, &lease.client_key, headers);
         }
 
         let purpose = Purpose::Keep {

@@ -214,6 +214,7 @@ impl Lease {
             rule,
             terms,
             error,
+            client_key,
             ..
         } = self;
 
@@ -256,6 +257,9 @@ impl Lease {
         };
 
         cx.env.records.end(&claim, &write, &rule, cx.now);
+        if client_key.is_marked(&rule) {
+            cx.env.records.count_mark(&claim, &write, rule.mode, cx.now);
+        }
         cx.log_with_key(&outcome_of_end(end), &rule, claim.attempt, &claim.key);
         cx.push(Effect::Store(StoreOp::End(claim, write.clone())));
 

@@ -1,10 +1,11 @@
 //! Notices a scope that changes between a request and its retry. Such a retry is another caller's
-//! request, and runs again.
+//! request, and runs again unless a mark stops it.
 
 use super::{Effect, StepContext, Warning};
 use crate::config::{Rule, Scope, ScopePart};
 use crate::http::headers::{HeaderBlock, RequestHead, trim_ows};
 use crate::metrics::Counter;
+use crate::request::key::IdempotencyKey;
 use crate::request::scope::{cookie_value, unquoted};
 
 /// The prefixes of the `Authorization` schemes whose credentials are valid for one request.
@@ -40,8 +41,10 @@ const ONE_TIME_HEADERS: [&str; 7] = [
 pub(super) struct ScopeWatch {
     /// The name and the value of each cookie.
     cookies: Vec<(String, Vec<u8>)>,
-    /// Why the retry is likely to have another scope, whatever the response says.
-    warning: Option<Warning>,
+    /// `authorization` is a signature of this one request.
+    is_signed: bool,
+    /// A claim or a header is new in each token or request.
+    has_one_time_part: bool,
 }
 
 impl std::fmt::Debug for ScopeWatch {
@@ -60,12 +63,25 @@ impl ScopeWatch {
         };
 
         for part in parts {
-            if let ScopePart::Cookie(name) = part
-                && let Ok(value) = cookie_value(head, name)
-            {
-                watch.cookies.push((name.clone(), value.to_vec()));
+            match part {
+                ScopePart::Cookie(name) => {
+                    if let Ok(value) = cookie_value(head, name) {
+                        watch.cookies.push((name.clone(), value.to_vec()));
+                    }
+                }
+                ScopePart::Authorization => {
+                    let credentials = head.headers.first("authorization");
+                    watch.is_signed = credentials.is_some_and(is_for_one_request);
+                }
+                ScopePart::Header(name) => {
+                    watch.has_one_time_part |= ONE_TIME_HEADERS.contains(&name.as_str());
+                }
+                ScopePart::JwtClaim { claim, .. } => {
+                    watch.has_one_time_part |= ONE_TIME_CLAIMS.contains(&claim.as_str());
+                }
+                ScopePart::Property(_) | ScopePart::PeerCertificate(_) | ScopePart::Constant(_) => {
+                }
             }
-            watch.warning = watch.warning.or(one_time_warning(part, head));
         }
 
         watch
@@ -90,39 +106,29 @@ impl ScopeWatch {
 
 impl StepContext<'_> {
     /// Counts and warns if the request or the head of its `response` suggests that a retry will
-    /// have another scope.
-    pub(super) fn warn_of_unstable_scope(&mut self, rule: &Rule, response: &HeaderBlock) {
-        let effect = if let Some(name) = self.scope_watch.rewritten_cookie(response) {
+    /// have another scope. A mark covers a new credential, but no other part.
+    pub(super) fn warn_of_unstable_scope(
+        &mut self,
+        rule: &Rule,
+        key: &IdempotencyKey,
+        response: &HeaderBlock,
+    ) {
+        let watch = self.scope_watch;
+        let effect = if watch.has_one_time_part {
+            Effect::WarnOfRule(Warning::ScopeOfOneRequest, format!("rule {}", rule.name))
+        } else if let Some(name) = watch.rewritten_cookie(response)
+            && !key.is_marked(rule)
+        {
             let place = format!("rule {}, cookie {name}", rule.name);
             Effect::WarnOfRule(Warning::CookieRewritten, place)
-        } else if let Some(warning) = self.scope_watch.warning {
-            Effect::WarnOfRule(warning, format!("rule {}", rule.name))
+        } else if watch.is_signed && !key.is_marked(rule) {
+            Effect::WarnOfRule(Warning::CredentialsSigned, format!("rule {}", rule.name))
         } else {
             return;
         };
 
         self.count(Counter::ScopeUnstable);
         self.push(effect);
-    }
-}
-
-/// Returns the warning for a part of the scope that is new in each request.
-fn one_time_warning(part: &ScopePart, head: &RequestHead<'_>) -> Option<Warning> {
-    match part {
-        ScopePart::Authorization => {
-            let credentials = head.headers.first("authorization")?;
-            is_for_one_request(credentials).then_some(Warning::CredentialsSigned)
-        }
-        ScopePart::Header(name) => ONE_TIME_HEADERS
-            .contains(&name.as_str())
-            .then_some(Warning::ScopeOfOneRequest),
-        ScopePart::JwtClaim { claim, .. } => ONE_TIME_CLAIMS
-            .contains(&claim.as_str())
-            .then_some(Warning::ScopeOfOneRequest),
-        ScopePart::Cookie(_)
-        | ScopePart::Property(_)
-        | ScopePart::PeerCertificate(_)
-        | ScopePart::Constant(_) => None,
     }
 }
 
@@ -170,7 +176,7 @@ mod tests {
     fn only_another_value_of_the_scopes_cookie_is_a_rewrite() {
         let watch = ScopeWatch {
             cookies: vec![("sid".to_owned(), b"a".to_vec())],
-            warning: None,
+            ..ScopeWatch::default()
         };
         for (lines, is_rewritten) in [
             (&["sid=b; Path=/"][..], true),

@@ -353,6 +353,7 @@ mod tests {
                         }))
                     }
                     (StoreOp::Claim(_), Some(reply)) => StoreAnswer::Claim(Ok(reply.clone())),
+                    (StoreOp::RemoveMark(_), _) => panic!("the rule marks no key"),
                     (StoreOp::Renew(..), _) => StoreAnswer::Renew(Ok(WriteReply::Applied)),
                     (StoreOp::End(..), _) => StoreAnswer::End(Ok(WriteReply::Applied)),
                 };

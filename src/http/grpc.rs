@@ -81,6 +81,24 @@ codes! {
 }
 
 impl Code {
+    /// Whether `google.rpc.Code` maps it to a 4xx of HTTP.
+    #[must_use]
+    pub const fn is_client_error(self) -> bool {
+        matches!(
+            self,
+            Self::Cancelled
+                | Self::InvalidArgument
+                | Self::NotFound
+                | Self::AlreadyExists
+                | Self::PermissionDenied
+                | Self::ResourceExhausted
+                | Self::FailedPrecondition
+                | Self::Aborted
+                | Self::OutOfRange
+                | Self::Unauthenticated
+        )
+    }
+
     #[must_use]
     pub const fn number(self) -> u32 {
         self as u32

@@ -124,6 +124,7 @@ pub const TABLE: &[Row] = &[
     row(&["proxy-"], &[NotKeptPrefix], "RFC 9110 section 11.7"),
     row(&["age"], &[NotKept], "RFC 9111 section 5.1"),
     row(&["set-cookie"], &[NotKept], "RFC 6265 section 4.1"),
+    row(&["authorization", "access-token", "refresh-token", "x-auth-token"], &[NotKept], "tokens that applications return"),
     row(&["alt-svc"], &[NotKept], "RFC 7838 section 3"),
     row(&["server-timing"], &[NotKept], "W3C Server Timing"),
     row(&["traceparent", "tracestate"], &[NotKept, NewEachAttempt], "W3C Trace Context"),

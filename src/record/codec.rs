@@ -247,6 +247,21 @@ pub fn is_tombstone(encoded: &[u8]) -> bool {
     encoded.get(1).is_some_and(|flags| flags & TOMBSTONE != 0)
 }
 
+/// How many of an encoding's first bytes [`status_of`] needs.
+#[doc(hidden)]
+pub const STATUS_END: usize = 4;
+
+/// Returns the status, which every version has at the same place, or 0 if the bytes end before it.
+/// Does not validate the encoding.
+#[doc(hidden)]
+#[must_use]
+pub fn status_of(encoded: &[u8]) -> u16 {
+    match encoded.first_chunk::<STATUS_END>() {
+        Some([_, _, low, high]) => u16::from_le_bytes([*low, *high]),
+        None => 0,
+    }
+}
+
 /// Whether the sealed flag is set. Does not validate the encoding.
 #[must_use]
 pub fn is_sealed(encoded: &[u8]) -> bool {

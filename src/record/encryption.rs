@@ -92,6 +92,11 @@ impl Protection {
         })
     }
 
+    /// Whether new responses and labels are encrypted.
+    pub(crate) const fn is_sealing(&self) -> bool {
+        self.seals_with.is_some()
+    }
+
     /// Returns the fingerprint for a new record: an HMAC of `plain` if new records are sealed, and
     /// otherwise `plain` itself.
     #[must_use]

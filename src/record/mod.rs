@@ -23,6 +23,8 @@ mod claim_ref;
 pub mod codec;
 pub mod compression;
 pub mod encryption;
+#[doc(hidden)]
+pub mod mark;
 mod provenance;
 #[doc(hidden)]
 pub mod row;

@@ -5,13 +5,15 @@
 //! A label is a value of the request, such as its key or its path, that the rule has stored for
 //! operators.
 
+use sha2::{Digest as _, Sha256};
+
 use super::grpc::{MessageFormat, OpenMessage};
-use super::key::IdempotencyKey;
+use super::key::{IdempotencyKey, MarkName, hex};
 use super::key_parts::{integer_to_digits, property_value, query_value};
 use super::payload::{Declared, search};
 use super::scope::part_value;
 use crate::config::json::Json;
-use crate::config::{KeyPart, LabelWord, Rule, Scope, ScopePart};
+use crate::config::{KeyPart, LabelWord, MarkKeys, Rule, Scope, ScopePart};
 use crate::http::headers::{RequestHead, trim_ows};
 
 /// The most bytes of all labels as JSON. Sealed, and beside an error, they fit the head of a
@@ -19,6 +21,16 @@ use crate::http::headers::{RequestHead, trim_ows};
 pub const MAX_LABELS_BYTES: usize = 1792;
 /// The most bytes of one value other than the key.
 pub const MAX_VALUE_BYTES: usize = 512;
+/// The label with the name of the record's mark, by which an operator's change of the record reaches
+/// the mark. No label of a rule has a colon in its name.
+pub const MARK_LABEL: &str = "mark:name";
+/// The room that the other labels leave for that of the mark.
+const MARK_LABEL_BYTES: usize = MARK_LABEL.len() + 38;
+/// The labels that stand for the key under a Basic credential: the end of its random part, and its
+/// SHA-256 hash.
+pub const KEY_END_LABEL: &str = "key:end";
+pub const KEY_HASH_LABEL: &str = "key:hash";
+const KEY_END_BYTES: usize = 8;
 /// Where an error is cut.
 pub const MAX_ERROR_BYTES: usize = 256;
 
@@ -29,6 +41,9 @@ pub struct LabelReader {
     values: Vec<Option<String>>,
     method: Option<String>,
     path: Option<String>,
+    /// The record's ID is a hash of the key and a password. With the key, a reader of the store
+    /// could test guesses of that password.
+    has_password: bool,
     /// Set if a value is in the body.
     body: Option<BodyFormat>,
 }
@@ -52,6 +67,7 @@ impl LabelReader {
                 .collect(),
             method: None,
             path: None,
+            has_password: has_password(&rule.scope, head),
             body: None,
         };
 
@@ -95,16 +111,26 @@ impl LabelReader {
 
     /// Joins the labels into a JSON object, or returns `None` if it would be empty. A label that
     /// would exceed `MAX_LABELS_BYTES` is left out, so the key and the caller come first.
+    /// `is_sealed` says that the store will get them encrypted.
     #[must_use]
-    pub fn finish(self, rule: &Rule, key: &IdempotencyKey) -> Option<String> {
-        let key = if rule.labels.has(LabelWord::Key) {
+    pub fn finish(self, rule: &Rule, key: &IdempotencyKey, is_sealed: bool) -> Option<String> {
+        let has_key = rule.labels.has(LabelWord::Key);
+        let hides_key = has_key && self.has_password && !is_sealed;
+        let whole_key = if has_key && !hides_key {
             json_string(key.as_bytes(), usize::MAX)
         } else {
             None
         };
+        let max_bytes = if rule.mark_keys == MarkKeys::None {
+            MAX_LABELS_BYTES
+        } else {
+            MAX_LABELS_BYTES - MARK_LABEL_BYTES
+        };
+
         let names = rule.labels.values.iter().map(|value| value.name.as_str());
-        let members = [("key", key), ("caller", self.caller)]
+        let members = [("key", whole_key), ("caller", self.caller)]
             .into_iter()
+            .chain(hides_key.then(|| hidden_key(key)).into_iter().flatten())
             .chain(names.zip(self.values))
             .chain([("method", self.method), ("path", self.path)]);
 
@@ -113,7 +139,7 @@ impl LabelReader {
             let Some(json) = json else { continue };
             let separator = if object.is_empty() { '{' } else { ',' };
             let member = format!("{separator}\"{name}\":{json}");
-            if object.len() + member.len() < MAX_LABELS_BYTES {
+            if object.len() + member.len() < max_bytes {
                 object += &member;
             }
         }
@@ -126,6 +152,64 @@ impl std::fmt::Debug for LabelReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("LabelReader(..)")
     }
+}
+
+/// Adds the name of the record's mark to what [`LabelReader::finish`] has returned.
+#[must_use]
+pub fn with_mark(labels: Option<String>, name: &MarkName) -> String {
+    let mut object = labels.unwrap_or_default();
+    let separator = if object.pop().is_some() { "," } else { "{" };
+    object.extend([
+        separator,
+        "\"",
+        MARK_LABEL,
+        "\":\"",
+        &hex(name.bytes()),
+        "\"}",
+    ]);
+    object
+}
+
+/// Returns the text of the label [`KEY_HASH_LABEL`] for a key.
+#[must_use]
+pub fn key_hash(key: &[u8]) -> String {
+    hex(&Sha256::digest(key))
+}
+
+/// Returns the labels that help to find a key without revealing it. A key that isn't known to be
+/// random shows no end, because the rest of it may be short.
+fn hidden_key(key: &IdempotencyKey) -> [(&'static str, Option<String>); 2] {
+    let end = key
+        .random_part()
+        .and_then(<[u8]>::last_chunk::<KEY_END_BYTES>);
+    let hash = key_hash(key.as_bytes());
+
+    [
+        (
+            KEY_END_LABEL,
+            end.and_then(|end| json_string(end, usize::MAX)),
+        ),
+        (KEY_HASH_LABEL, json_string(hash.as_bytes(), usize::MAX)),
+    ]
+}
+
+/// Whether the request has Basic credentials, and its scope takes them.
+fn has_password(scope: &Scope, head: &RequestHead<'_>) -> bool {
+    let Scope::Parts(parts) = scope else {
+        return false;
+    };
+    let takes_header =
+        |part: &ScopePart| part.is_credential() && !matches!(part, ScopePart::Cookie(_));
+    let is_basic = |line: &[u8]| {
+        let scheme = trim_ows(line).1.split(|byte| *byte == b' ').next();
+        scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic"))
+    };
+
+    parts.iter().any(takes_header)
+        && ["authorization", "proxy-authorization"]
+            .into_iter()
+            .filter_map(|name| head.headers.first(name))
+            .any(is_basic)
 }
 
 /// Returns the beginning of an error response as a JSON string of one line; `None` if it is no

@@ -15,3 +15,4 @@ pub mod native_attributes;
 pub mod payload;
 pub mod policy;
 pub mod scope;
+pub mod variant;

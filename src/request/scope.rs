@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::config::json::Json;
 use crate::config::{CertificateField, Mode, Rule, Scope, ScopePart, metadata_value};
-use crate::encoding::framing::{frame_length, update_framed};
+use crate::encoding::framing::{Reader, frame_length, update_framed};
 use crate::http::headers::{RequestHead, trim_ows};
 
 /// Longest Authorization value or cookie, in bytes; `max_scope_length` is meant for identifiers,
@@ -26,6 +26,9 @@ const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
 
 /// The initial buffer capacity, in bytes.
 const INITIAL_CAPACITY_BYTES: usize = 128;
+
+/// Where the first part begins in a framed scope: after a tag and the number of parts.
+const PARTS_AT: usize = 9;
 
 /// Takes the place of a caller's hash under `scope: "shared"`.
 pub(crate) const SHARED_CALLER: u64 = 1;
@@ -58,6 +61,22 @@ impl ScopeValues {
     /// Returns the prefix-free input of the store key hash. Never log or store these raw values.
     pub(crate) fn framed(&self) -> &[u8] {
         &self.framed
+    }
+
+    /// Hashes the framed parts as a store key does, but leaves out the value of each credential.
+    /// `scope` is the one that these values were resolved for.
+    pub(crate) fn hash_without_credentials(&self, scope: &Scope, hasher: &mut Sha256) {
+        let Scope::Parts(parts) = scope else { return };
+        hasher.update(frame_length(parts.len()));
+
+        let mut rest = Reader(self.framed.get(PARTS_AT..).unwrap_or_default());
+        for part in parts {
+            let (source, value) = take_part(&mut rest).unwrap_or_default();
+            hasher.update(source);
+            if !part.is_credential() {
+                update_framed(hasher, value);
+            }
+        }
     }
 
     /// A hash of the parts that say who the caller is.
@@ -335,6 +354,18 @@ fn push_source(values: &mut ScopeValues, source: u8, names: &[&str]) {
     for name in names {
         values.push_piece(name.as_bytes());
     }
+}
+
+/// Reads what [`push_part`] has appended: the framed source, and the value.
+fn take_part<'a>(rest: &mut Reader<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    let part = rest.0;
+    let _tag = rest.take(1)?;
+    for _ in 0..rest.length()? {
+        rest.framed()?;
+    }
+
+    let source = part.get(..part.len() - rest.0.len())?;
+    Some((source, rest.framed()?))
 }
 
 /// Returns the value of a header that identifies the caller. It must be one line, without spaces,

@@ -162,12 +162,20 @@ impl Capture {
         } else {
             None
         };
-        let verdict = if grpc_head.is_some() {
+        let mut verdict = if grpc_head.is_some() {
             // Any status may follow, so the response is captured.
             Verdict::from_grpc_status(StatusMeaning::Replay, Reason::Truncated, true)
         } else {
             head.http_verdict(rule, is_from_service, passes_on_refusal)
         };
+        let variant = request.variant;
+        if is_from_service
+            && !is_grpc
+            && !passes_on_refusal
+            && headers.is_some_and(|headers| variant.is_only_validated(headers))
+        {
+            verdict.release_as_validated();
+        }
 
         let is_stream =
             headers.is_some_and(is_event_stream) && verdict.meaning == StatusMeaning::Replay;
@@ -183,11 +191,19 @@ impl Capture {
         let kept = match headers {
             _ if verdict.meaning != StatusMeaning::Replay => Kept::Nothing,
             None => Kept::Tombstone(ResponseEncoder::tombstone(status, []).unwrap_or_default()),
-            Some(headers) if is_omitted => Kept::tombstone(status, headers, rule),
+            Some(headers) if is_omitted => Kept::tombstone(status, headers, variant, rule),
             Some(headers) => {
                 let awaits_status = grpc_head.is_some() && !end;
-                Kept::begin(status, headers, announced, awaits_status, rule, purpose)
-                    .unwrap_or_else(|| Kept::tombstone(status, headers, rule))
+                Kept::begin(
+                    status,
+                    headers,
+                    announced,
+                    awaits_status,
+                    variant,
+                    rule,
+                    purpose,
+                )
+                .unwrap_or_else(|| Kept::tombstone(status, headers, variant, rule))
             }
         };
 

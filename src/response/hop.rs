@@ -9,6 +9,7 @@ use crate::http::header_names::REFUSAL_HEADER;
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 use crate::request::key::IdempotencyKey;
+use crate::request::variant::Variant;
 
 /// Identifies the refused key.
 pub const REFUSED_KEY_HEADER: &str = "x-idempotency-refused-key";
@@ -20,6 +21,7 @@ pub(crate) struct SentRequest<'a> {
     /// `None` after an internal redirect.
     pub checksums: Option<&'a RequestChecksums>,
     pub target: Option<SentTarget<'a>>,
+    pub variant: &'a Variant,
 }
 
 impl SentRequest<'_> {

@@ -16,6 +16,7 @@ use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Reservation;
 use crate::record::Provenance;
 use crate::record::codec::ResponseEncoder;
+use crate::request::variant::Variant;
 
 /// A body of unknown length grows by at least its size divided by this, which keeps the copies
 /// linear and the unused room small.
@@ -70,10 +71,11 @@ impl Kept {
         headers: &HeaderBlock,
         announced: Option<u64>,
         awaits_status: bool,
+        variant: &Variant,
         rule: &Rule,
         purpose: Purpose<'_>,
     ) -> Option<Self> {
-        let mut lines = Vec::with_capacity(headers.len());
+        let mut lines = Vec::with_capacity(headers.len() + 1);
         lines.extend(
             kept_fields(headers, is_protected_grpc(rule, headers), rule)
                 .filter(|(name, _)| !awaits_status || *name != STATUS.as_bytes()),
@@ -83,6 +85,7 @@ impl Kept {
         {
             return None;
         }
+        lines.push(variant.stored_line());
 
         let Purpose::Keep {
             request_origin,
@@ -119,13 +122,14 @@ impl Kept {
         })
     }
 
-    /// Keeps only the status and, if they fit a reply, the headers that point to the result.
-    pub fn tombstone(status: u16, headers: &HeaderBlock, rule: &Rule) -> Self {
-        let encoded = if fit_a_reply(tombstone_headers(headers, rule)) {
-            ResponseEncoder::tombstone(status, tombstone_headers(headers, rule))
-        } else {
-            ResponseEncoder::tombstone(status, [])
-        };
+    /// Keeps only the status, the request's variant and, if they fit a reply, the headers that point
+    /// to the result.
+    pub fn tombstone(status: u16, headers: &HeaderBlock, variant: &Variant, rule: &Rule) -> Self {
+        let fits = fit_a_reply(tombstone_headers(headers, rule));
+        let lines = tombstone_headers(headers, rule)
+            .filter(|_| fits)
+            .chain([variant.stored_line()]);
+        let encoded = ResponseEncoder::tombstone(status, lines);
         Self::Tombstone(encoded.unwrap_or_default())
     }
 

@@ -11,6 +11,9 @@ use crate::response::grpc_call::GRPC_STATUS;
 pub use crate::response::hop::REFUSED_KEY_HEADER;
 use crate::response::outcome::{ClaimEnd, Outcome, claim_end};
 
+/// The `reason` of [`Problem::OtherCredential`], and its outcome in the access log.
+pub const OTHER_CREDENTIAL: &str = "other_credential";
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Problem {
     /// The rule requires a key.
@@ -58,6 +61,11 @@ pub enum Problem {
     Failed { reason: Reason },
     /// The execution was abandoned.
     Abandoned,
+    /// The same request has run with another credential.
+    OtherCredential {
+        /// The status with which the service answered, or 0.
+        status: u16,
+    },
     /// Executed, but the response was not kept.
     ResponseNotKept {
         /// The original status.
@@ -114,7 +122,8 @@ impl Problem {
             Self::PayloadTooLarge { .. } => "payload-too-large",
             Self::InFlight { .. } | Self::StillRunning { .. } => "in-flight",
             Self::Mismatch => "mismatch",
-            Self::Failed { .. } => "failed",
+            // Clients take a kind that they don't know for a request that hasn't run.
+            Self::Failed { .. } | Self::OtherCredential { .. } => "failed",
             Self::Abandoned => "abandoned",
             Self::ResponseNotKept { .. } => "response-not-kept",
             Self::StoreUnavailable => "store-unavailable",
@@ -144,6 +153,7 @@ impl Problem {
             Self::Mismatch => "idempotency_mismatch",
             Self::Failed { .. } => "idempotency_failed",
             Self::Abandoned => "idempotency_abandoned",
+            Self::OtherCredential { .. } => "idempotency_other_credential",
             Self::ResponseNotKept { .. } => "idempotency_response_not_kept",
             Self::StoreUnavailable => "idempotency_store_unavailable",
             Self::StoreFull => "idempotency_store_full",
@@ -169,7 +179,7 @@ impl Problem {
             Self::PayloadTooLarge { .. } => statuses.payload_too_large,
             Self::InFlight { .. } => statuses.in_flight,
             Self::Mismatch => statuses.mismatch,
-            Self::Failed { .. } => statuses.failed,
+            Self::Failed { .. } | Self::OtherCredential { .. } => statuses.failed,
             Self::Abandoned => statuses.abandoned,
             Self::ResponseNotKept {
                 status: ..300,
@@ -223,6 +233,7 @@ impl Problem {
             | Self::Mismatch
             | Self::Failed { .. }
             | Self::Abandoned
+            | Self::OtherCredential { .. }
             | Self::Misconfigured => false,
         }
     }
@@ -265,6 +276,7 @@ impl Problem {
             // don't retry.
             Self::Failed { .. }
             | Self::Abandoned
+            | Self::OtherCredential { .. }
             | Self::NoAnswer { .. }
             | Self::ResponseNotKept { .. } => Code::FailedPrecondition,
             Self::GrpcNotProtected | Self::GrpcNotUnary { .. } | Self::UpgradeNotProtected => {
@@ -294,6 +306,8 @@ impl Problem {
             Some(reason.as_str())
         } else if matches!(self, Self::Abandoned) {
             Some("abandoned")
+        } else if matches!(self, Self::OtherCredential { .. }) {
+            Some(OTHER_CREDENTIAL)
         } else {
             None
         }
@@ -302,6 +316,9 @@ impl Problem {
     /// The status with which the service answered.
     pub(super) const fn original_status(&self) -> Option<u16> {
         if let Self::ResponseNotKept { status, .. }
+        | Self::OtherCredential {
+            status: status @ 100..,
+        }
         | Self::Failed {
             reason: Reason::Status(status @ 1..),
         } = self

@@ -17,6 +17,7 @@ use crate::http::header_names::OUTCOME_HEADER;
 use crate::http::headers::{HeaderBlock, serialize_pairs};
 use crate::request::key::{IdempotencyKey, StoreKey};
 use crate::request::mcp::McpCall;
+use crate::request::variant::Variant;
 
 /// The longest `Origin` that is retained. Browsers send shorter ones.
 pub const MAX_ORIGIN_BYTES: usize = 1024;
@@ -42,6 +43,7 @@ pub struct RefusalContext {
     mcp: Option<Box<McpCall>>,
     /// Set only if the request's head is readable.
     checksums: Option<RequestChecksums>,
+    pub(crate) variant: Variant,
 }
 
 #[derive(Serialize)]
@@ -97,6 +99,7 @@ impl RefusalContext {
             call: None,
             mcp: None,
             checksums: None,
+            variant: Variant::default(),
         }
     }
 
@@ -114,6 +117,7 @@ impl RefusalContext {
             call,
             mcp,
             checksums: Some(RequestChecksums::start(headers)),
+            variant: Variant::of_request(headers),
             ..Self::new(rule, || headers.first("origin"))
         }
     }
@@ -132,6 +136,7 @@ impl RefusalContext {
             key,
             checksums: self.checksums.as_ref(),
             target: None,
+            variant: &self.variant,
         }
     }
 
@@ -256,7 +261,12 @@ impl RefusalContext {
         let refusals = rule.map_or(&config.refusals, |rule| &rule.refusals);
         let should_retry = problem.should_retry(rule);
 
-        let names = key.map(|(_, record)| RecordNames::from_key(record));
+        // Such a request has no record, and the first one's ID would let it test guesses of a
+        // password.
+        let has_record = !matches!(problem, Problem::OtherCredential { .. });
+        let names = key
+            .filter(|_| has_record)
+            .map(|(_, record)| RecordNames::from_key(record));
         let type_uri = format!("{}{}", config.problem_type_base, problem.kind());
 
         let parts = match &self.call {

@@ -34,6 +34,9 @@ impl Problem {
                 "The request with this idempotency key failed"
             }
             Self::Abandoned => "The request with this idempotency key was abandoned",
+            Self::OtherCredential { .. } => {
+                "This request was already executed with another credential"
+            }
             Self::ResponseNotKept { .. } => {
                 "The request was executed, but its response was not kept"
             }
@@ -80,6 +83,9 @@ impl Problem {
                 format!("Its outcome is {}. {advice}", describe_outcome(*reason))
             }
             Self::Abandoned => format!("The proxy that executed it stopped before the outcome was known. {RETAINED}"),
+            Self::OtherCredential { .. } => format!(
+                "The same request has already run with another token or session, so its response is not replayed to this one. {RETAINED}"
+            ),
             Self::ResponseNotKept { status, end, .. } => {
                 explain_not_kept(&format!("The service answered {status}"), *end, should_retry)
             }
@@ -139,6 +145,7 @@ impl Problem {
             | Self::StillRunning { .. }
             | Self::Failed { .. }
             | Self::Abandoned
+            | Self::OtherCredential { .. }
             | Self::ResponseNotKept { .. }
             | Self::StoreUnavailable
             | Self::StoreFull

@@ -1,6 +1,6 @@
 //! Selects the response headers to store, and builds replays.
 //!
-//! A tombstone keeps only the status, `Location`, `ETag` and `grpc-status`.
+//! A tombstone keeps only the status, `Location`, `ETag`, `grpc-status` and the request's variant.
 
 use super::grpc_call::GRPC_STATUS;
 use super::reply::LocalReply;
@@ -12,6 +12,7 @@ use crate::http::name_set::NameSet;
 use crate::http::protocol::is_grpc;
 use crate::record::codec::{ResponseEncoder, StoredResponse};
 use crate::record::compression::{compressed_status, inflated};
+use crate::request::variant::VARIANT_HEADER;
 
 /// The `code_details` of a replay.
 pub const REPLAYED: &str = "idempotency_replayed";
@@ -26,7 +27,7 @@ pub const FIRST_TRACE: &[u8] = b"x-idempotency-execution-trace";
 pub const FIRST_TIME: &[u8] = b"x-idempotency-execution-time";
 
 /// Headers that a tombstone keeps, so the client can find the result.
-const TOMBSTONE_KEPT: [&[u8]; 2] = [b"location", b"etag"];
+const RESULT_POINTERS: [&[u8]; 2] = [b"location", b"etag"];
 
 /// Fields without which a client can't read a gRPC response. No setting drops them.
 const CALL_KEPT: [&[u8]; 3] = [b"content-type", b"grpc-encoding", GRPC_STATUS];
@@ -65,7 +66,7 @@ pub fn tombstone_headers<'a>(
 /// Whether a tombstone keeps this header.
 #[must_use]
 pub fn is_kept_by_tombstones(name: &[u8]) -> bool {
-    TOMBSTONE_KEPT.contains(&name)
+    RESULT_POINTERS.contains(&name) || name == VARIANT_HEADER
 }
 
 /// Converts an encoded response to a tombstone; `None` if it is unreadable.
@@ -89,7 +90,8 @@ pub fn tombstone_fields<'a>(
         Some(_) | None => None,
     };
 
-    result_pointers(headers, grpc_status)
+    let variant = headers.clone().filter(|(name, _)| *name == VARIANT_HEADER);
+    result_pointers(headers, grpc_status).chain(variant)
 }
 
 fn has_grpc_content_type(stored: &StoredResponse<'_>) -> bool {
@@ -104,7 +106,7 @@ fn result_pointers<'a>(
     headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     grpc_status: Option<&'a [u8]>,
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-    let kept = headers.filter(|(name, _)| is_kept_by_tombstones(name));
+    let kept = headers.filter(|(name, _)| RESULT_POINTERS.contains(name));
     kept.chain(grpc_status.map(|status| (GRPC_STATUS, status)))
 }
 

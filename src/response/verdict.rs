@@ -142,6 +142,14 @@ impl Verdict {
         }
     }
 
+    /// Releases the key of a request that the service has only validated, unless the service has
+    /// stated another outcome.
+    pub(super) fn release_as_validated(&mut self) {
+        if self.terms.stated.is_none() {
+            self.set_stated_outcome(StatusMeaning::Release);
+        }
+    }
+
     /// Whether the head alone shows a success that the rule replays, so that the claim is kept. The
     /// caller can then skip reading Envoy's code details and attempt count. For gRPC this assumes
     /// the status OK, and the caller must check again at the trailers.

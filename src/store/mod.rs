@@ -11,10 +11,14 @@
 //!   when the record is gone.
 //! - The same operation with the same owner twice is the same as once: a reply may be lost.
 //! - A [`StoreError`] means the operation may have been executed.
+//! - A mark changes by the rules of [`crate::record::mark`]. [`marking`] has the steps by which a
+//!   claim gets one.
 
 pub mod embedded;
+pub mod marking;
 pub mod outbox;
 pub mod redis;
+pub mod tables;
 pub mod transition;
 
 use std::rc::Rc;
@@ -24,9 +28,10 @@ use self::embedded::StoreEvents;
 use crate::clock::Timestamp;
 use crate::metrics::Counter;
 pub use crate::record::ClaimRef;
+use crate::record::mark::{MarkReply, MarkWrite, MarkedRecord};
 use crate::record::{ClaimTerms, Provenance, Reason, WriteKind};
 use crate::request::fingerprint::Fingerprint;
-use crate::request::key::StoreKey;
+use crate::request::key::{MarkName, StoreKey};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
@@ -35,6 +40,9 @@ pub struct Claim {
     pub terms: ClaimTerms,
     /// For operators; a store may leave it out.
     pub provenance: Rc<Provenance>,
+    /// The mark that the request must hold too.
+    #[cfg_attr(feature = "serialize", serde(default))]
+    pub mark: Option<MarkName>,
 }
 
 /// A change to a claimed record. It is fenced: it has no effect once the record has another owner.
@@ -129,6 +137,22 @@ pub enum ClaimReply {
         reason: Reason,
         request: String,
     },
+    /// The same request has come with another credential. This claim has left no record.
+    OtherCredential(FirstRequest),
+}
+
+/// How far the request has got whose record a mark names.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
+pub enum FirstRequest {
+    InFlight {
+        elapsed: Duration,
+        remaining: Duration,
+    },
+    /// Its lease has expired. `request` is its id, or empty.
+    Abandoned { request: String },
+    /// It has completed or failed. The status is 0 if the service gave none.
+    Ended { status: u16, request: String },
 }
 
 impl ClaimReply {
@@ -136,7 +160,7 @@ impl ClaimReply {
     #[must_use]
     pub const fn fingerprint(&self) -> Option<Fingerprint> {
         match self {
-            Self::Claimed { .. } => None,
+            Self::Claimed { .. } | Self::OtherCredential(_) => None,
             Self::InFlight { fingerprint, .. }
             | Self::Abandoned { fingerprint, .. }
             | Self::Completed { fingerprint, .. }
@@ -170,8 +194,8 @@ pub enum StoreError {
     Unavailable,
     /// The record's format is unknown. It never counts as absent or fails open.
     Unreadable,
-    /// The store has shown a completed record, and failed while its response was read. This never
-    /// fails open.
+    /// The store has shown a sign of an earlier execution, and has then failed: while a response
+    /// was read, or a mark was followed. This never fails open.
     Interrupted,
 }
 
@@ -213,4 +237,20 @@ pub trait Store {
     fn take_events(&mut self) -> StoreEvents {
         StoreEvents::default()
     }
+}
+
+/// An embedded table, which holds either records or marks. Its own [`Store::claim`] ignores the
+/// claim's mark: see [`tables::Tables`].
+pub trait Table: Store {
+    /// Describes the record under `key`, and changes nothing.
+    ///
+    /// # Errors
+    /// Returns a [`StoreError`] if the table can't be read.
+    fn look_up(&mut self, key: &StoreKey, now: Timestamp) -> Result<MarkedRecord, StoreError>;
+
+    /// Changes a mark.
+    ///
+    /// # Errors
+    /// Returns a [`StoreError`], such as `Full` if a new mark doesn't fit.
+    fn write_mark(&mut self, write: &MarkWrite, now: Timestamp) -> Result<MarkReply, StoreError>;
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::host::Host;
 use super::spill_index::SpillIndex;
-use super::store::{Backend, Remote, write_answer};
+use super::store::{Backend, Remote};
 use super::warnings::Warnings;
 use crate::cas::Cas;
 use crate::clock::Timestamp;
@@ -172,7 +172,7 @@ impl DeferredWrites {
     pub fn flush<H: Host>(
         &mut self,
         host: &mut H,
-        store: &mut Backend<H::Table>,
+        store: &mut Backend,
         is_reachable: bool,
         now: Timestamp,
     ) {
@@ -219,7 +219,7 @@ impl DeferredWrites {
     ) {
         let is_unrelated_to_size = matches!(answer, Answer::UploadInterrupted | Answer::NotSent);
         self.with_outbox(host, |outbox, count| {
-            outbox.settle(entry, write_answer(answer), now, count)
+            outbox.settle(entry, answer.to_write(), now, count)
         });
         if is_unrelated_to_size {
             self.outbox.excuse(entry);
@@ -232,7 +232,7 @@ impl DeferredWrites {
     pub fn poll_spills<H: Host>(
         &mut self,
         host: &mut H,
-        store: &mut Backend<H::Table>,
+        store: &mut Backend,
         now: Timestamp,
         mut can_reach: impl FnMut(&mut H) -> bool,
     ) {
@@ -296,7 +296,7 @@ impl DeferredWrites {
 
     /// Shuts down: flushes the writes it can, and spills the rest for another worker on the same
     /// store.
-    pub fn leave<H: Host>(&mut self, host: &mut H, store: &mut Backend<H::Table>, now: Timestamp) {
+    pub fn leave<H: Host>(&mut self, host: &mut H, store: &mut Backend, now: Timestamp) {
         self.expire_handovers(host, usize::MAX, now.after(HANDOVER_WAIT));
         while !self.adopted.is_empty() {
             self.adopt_writes(host, usize::MAX, now);

@@ -216,7 +216,7 @@ impl<H: Host> Io for Effects<'_, H> {
         let Services { host, store, .. } = &mut *self.services;
         match store {
             Backend::Embedded(store) => {
-                let answer = op.apply_to(store, self.now);
+                let answer = op.apply_to(store, self.now)?;
 
                 let events = store.take_events();
                 if events.evictions > 0 {
@@ -238,8 +238,9 @@ impl<H: Host> Io for Effects<'_, H> {
                 Some(answer)
             }
             Backend::Remote(remote) => {
-                remote.ask(op, self.id, self.now);
-                self.sent = self.sent.saturating_add(1);
+                if remote.ask(op, self.id, self.now) {
+                    self.sent = self.sent.saturating_add(1);
+                }
                 None
             }
         }

@@ -10,7 +10,7 @@ use super::executions::Executions;
 use super::host::{Host, HostError, StreamId};
 use super::lost_records::LOST;
 use super::probes::Probes;
-use super::store::{Backend, PendingOperation, Requester, Ticket, exchange_answer, write_answer};
+use super::store::{Backend, PendingOperation, Requester, Ticket, exchange_answer};
 use super::ticker::Ticker;
 use super::warnings::Warnings;
 use crate::clock::Timestamp;
@@ -39,7 +39,7 @@ impl<'a, H: Host> WorkerRefs<'a, H> {
 /// The state that effects act on.
 pub struct Services<H: Host> {
     pub host: H,
-    pub store: Backend<H::Table>,
+    pub store: Backend,
     pub deferred: DeferredWrites,
     pub executions: Executions,
     pub probes: Probes,
@@ -64,7 +64,7 @@ impl<H: Host> Services<H> {
     pub fn new(
         host: H,
         env: &ExchangeEnv,
-        store: Backend<H::Table>,
+        store: Backend,
         ticker: Ticker,
         deferred: DeferredWrites,
     ) -> Self {
@@ -174,7 +174,7 @@ impl<H: Host> Services<H> {
     pub fn receive(
         &mut self,
         ticket: Ticket,
-        answer: Answer,
+        mut answer: Answer,
         now: Timestamp,
     ) -> Option<(ExchangeId, StoreAnswer)> {
         let Self {
@@ -188,7 +188,7 @@ impl<H: Host> Services<H> {
         };
         let PendingOperation {
             since, requester, ..
-        } = remote.finish(ticket, &answer, now)?;
+        } = remote.finish(ticket, &mut answer, now)?;
         let millis = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
         host.record(Histogram::StoreMillis, millis);
 
@@ -200,17 +200,20 @@ impl<H: Host> Services<H> {
                 None
             }
             Requester::Spill(index) => {
-                deferred.on_spill_probe_answer(host, index, write_answer(answer), now);
+                deferred.on_spill_probe_answer(host, index, answer.to_write(), now);
                 None
             }
             Requester::Sample => {
-                if remote.lost_records.on_answer(write_answer(answer), now) {
+                if remote.lost_records.on_answer(answer.to_write(), now) {
                     host.count(Counter::RedisLosses, 1);
                     self.warn(LOST, &format!("{}: {LOST}", self.store_name), now);
                 }
                 None
             }
-            Requester::Probe | Requester::Witness => None,
+            Requester::Probe
+            | Requester::Witness
+            | Requester::MarkUpdate(_)
+            | Requester::Nobody => None,
             Requester::Exchange { id, kind } => Some((id, exchange_answer(kind, answer))),
         }
     }

@@ -14,19 +14,23 @@ use rustc_hash::FxHashMap;
 use super::ExchangeId;
 use super::health::{GRACE, Health, HealthSign};
 use super::lost_records::{LostRecords, Sample};
+use super::mark_updates::{FailedUpdates, MarkUpdate};
 use super::notes::Notes;
 use crate::clock::Timestamp;
 use crate::config::{Config, OnAbandoned, StoreConfig};
 use crate::exchange::{StoreAnswer, StoreOp};
 use crate::record::Owner;
+use crate::record::mark::MarkWrite;
 use crate::request::key::StoreKey;
+use crate::store::marking::{Marks, Next, RecordLife};
 use crate::store::outbox::EntryId;
 use crate::store::redis::{Answer, Operation};
-use crate::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
+use crate::store::tables::Tables;
+use crate::store::{ClaimRef, ClaimReply, FirstRequest, StoreError, Write, WriteReply};
 
-pub enum Backend<T> {
+pub enum Backend {
     /// In-process and synchronous.
-    Embedded(T),
+    Embedded(Tables),
     /// Remote and asynchronous.
     Remote(Box<Remote>),
 }
@@ -69,6 +73,10 @@ pub struct PendingOperation {
     /// A full Redis still deletes, so a release doesn't prove that it accepts writes.
     is_release: bool,
     is_fail: bool,
+    /// The operation is a claim itself, and none of the steps to its mark.
+    is_claim: bool,
+    /// Set for a fenced write.
+    life: Option<RecordLife>,
     /// For a completion, a time before which its record can't expire.
     kept_until: Option<Timestamp>,
     pub since: Timestamp,
@@ -92,6 +100,10 @@ pub enum Requester {
     Witness,
     /// A probe for the record that [`LostRecords`] watches.
     Sample,
+    /// A write that lets a mark follow its record.
+    MarkUpdate(Box<MarkUpdate>),
+    /// A step of a claim, whose next step has the exchange's request now.
+    Nobody,
 }
 
 /// The kind of an exchange's operation.
@@ -117,6 +129,8 @@ pub struct Remote {
     pub lost_witnesses: Vec<Owner>,
     pub lost_records: LostRecords,
     pub notes: Notes,
+    marks: Marks,
+    failed_mark_updates: FailedUpdates,
     timeout: Duration,
     last_ticket: u64,
     requests: VecDeque<Request>,
@@ -141,6 +155,8 @@ impl Remote {
             lost_witnesses: Vec::new(),
             lost_records: LostRecords::default(),
             notes: Notes::new(config),
+            marks: Marks::default(),
+            failed_mark_updates: FailedUpdates::default(),
             timeout,
             last_ticket: 0,
             requests: VecDeque::new(),
@@ -155,10 +171,16 @@ impl Remote {
         self.timeout
     }
 
-    /// Queues an operation of the exchange `id`.
-    pub fn ask(&mut self, op: StoreOp, id: ExchangeId, now: Timestamp) {
+    /// Queues an operation of the exchange `id`. Returns whether the exchange will get an answer.
+    pub fn ask(&mut self, op: StoreOp, id: ExchangeId, now: Timestamp) -> bool {
         let (operation, kind) = match op {
+            StoreOp::RemoveMark(owner) => {
+                let removal = self.marks.give_up(&owner);
+                self.update_mark(removal, owner, now);
+                return false;
+            }
             StoreOp::Claim(claim) => {
+                self.marks.on_claim(&claim, now);
                 let is_in_grace = match claim.terms.on_abandoned {
                     OnAbandoned::Takeover => !self.health.may_take_over(now),
                     OnAbandoned::Retain => self.health.is_recovering(now),
@@ -177,6 +199,25 @@ impl Remote {
         };
 
         self.submit(operation, Requester::Exchange { id, kind }, now, now);
+        true
+    }
+
+    fn update_mark(&mut self, write: Option<MarkWrite>, owner: Owner, now: Timestamp) {
+        if let Some(write) = write {
+            self.submit_mark_update(MarkUpdate::new(write, owner, now), now);
+        }
+    }
+
+    /// Repeats some of the updates of marks that have failed, if that is due.
+    pub fn retry_mark_updates(&mut self, now: Timestamp) {
+        for update in self.failed_mark_updates.take_due(now) {
+            self.submit_mark_update(update, now);
+        }
+    }
+
+    fn submit_mark_update(&mut self, update: MarkUpdate, now: Timestamp) {
+        let operation = Operation::Mark(update.write, update.owner);
+        self.submit(operation, Requester::MarkUpdate(Box::new(update)), now, now);
     }
 
     /// Tries a write of the outbox. It may wait for its turn until `wait_until`.
@@ -251,19 +292,25 @@ impl Remote {
         } else {
             None
         };
+        let suspects_outage =
+            matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
         let pending = PendingOperation {
             key: *operation.store_key(),
             owner,
             is_release: matches!(operation, Operation::Write(_, Write::Release)),
             is_fail: matches!(operation, Operation::Write(_, Write::Fail { .. })),
+            is_claim: matches!(operation, Operation::Claim(_)),
+            life: if let Operation::Write(_, write) = &operation {
+                Some(RecordLife::after(write))
+            } else {
+                None
+            },
             kept_until,
             since: now,
             requester,
         };
         self.pending.insert(ticket, pending);
 
-        let suspects_outage =
-            matches!(operation, Operation::Claim(_)) && !self.health.may_take_over(now);
         let request = Request {
             ticket,
             operation,
@@ -290,21 +337,22 @@ impl Remote {
     }
 
     /// Finishes an operation: notes what `answer` shows about the store's health and lost records,
-    /// and unblocks the owner's next operation. Returns who waits for the answer.
+    /// and unblocks the owner's next operation. Returns who waits for the answer. After the last
+    /// step to a mark, `answer` becomes that of the claim.
     pub fn finish(
         &mut self,
         ticket: Ticket,
-        answer: &Answer,
+        answer: &mut Answer,
         now: Timestamp,
     ) -> Option<PendingOperation> {
-        let pending = self.pending.remove(&ticket)?;
+        let mut pending = self.pending.remove(&ticket)?;
 
-        let is_unclaimed = pending.is_claim() && *answer == Answer::NotSent;
+        let is_unclaimed = pending.is_claim && *answer == Answer::NotSent;
         self.unclaimed = is_unclaimed.then_some(pending.owner);
 
         // To a probe, `Stale` means that the store no longer has this owner's record.
         if let (Requester::Witness, Answer::Write(Ok(WriteReply::Stale))) =
-            (&pending.requester, answer)
+            (&pending.requester, &*answer)
         {
             self.lost_witnesses.push(pending.owner);
         }
@@ -317,7 +365,33 @@ impl Remote {
         self.note_if_open(&pending, answer);
 
         self.unblock_next(&pending.owner);
+        if let Requester::MarkUpdate(update) = &pending.requester {
+            self.failed_mark_updates.on_answer(update, answer, now);
+        } else if !self.marks.is_empty() {
+            self.follow_mark(&mut pending, answer, now);
+        }
         Some(pending)
+    }
+
+    /// Sends the next step of a claim that has a mark, or lets the mark follow a write.
+    fn follow_mark(&mut self, pending: &mut PendingOperation, answer: &mut Answer, now: Timestamp) {
+        let owner = pending.owner;
+
+        if pending.is_for_claim() {
+            let step_answer = std::mem::replace(answer, Answer::NotSent);
+            match self.marks.on_claim_answer(&owner, step_answer, now) {
+                Next::Ask(operation) => {
+                    let requester = std::mem::replace(&mut pending.requester, Requester::Nobody);
+                    self.submit(operation, requester, now, now);
+                }
+                Next::Answer(result) => *answer = Answer::Claim(result),
+            }
+        } else if let Some(life) = pending.life {
+            let change = self
+                .marks
+                .on_write_answer(&owner, life, answer.to_write(), now);
+            self.update_mark(change, owner, now);
+        }
     }
 
     /// Queues a note if `answer` shows that the record has failed or is abandoned.
@@ -339,7 +413,13 @@ impl Remote {
             Answer::Claim(Ok(ClaimReply::Failed { .. } | ClaimReply::Abandoned { .. })) => {
                 self.notes.add_once(pending.key);
             }
-            Answer::Claim(_) | Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => {}
+            Answer::Claim(_)
+            | Answer::ClaimedWithMark { .. }
+            | Answer::Write(_)
+            | Answer::Mark(_)
+            | Answer::LookUp(_)
+            | Answer::NotSent
+            | Answer::UploadInterrupted => {}
         }
     }
 
@@ -372,7 +452,8 @@ impl Remote {
 }
 
 impl PendingOperation {
-    const fn is_claim(&self) -> bool {
+    /// Whether the operation is an exchange's claim, or a step to its mark.
+    const fn is_for_claim(&self) -> bool {
         matches!(
             self.requester,
             Requester::Exchange {
@@ -402,13 +483,17 @@ impl PendingOperation {
             | Answer::UploadInterrupted
             | Answer::Claim(Err(StoreError::Unavailable))
             | Answer::Write(Err(StoreError::Unavailable)) => HealthSign::Failed,
-            Answer::Claim(Ok(ClaimReply::Claimed { .. })) => HealthSign::Wrote,
+            Answer::Claim(Ok(ClaimReply::Claimed { .. })) | Answer::ClaimedWithMark { .. } => {
+                HealthSign::Wrote
+            }
             Answer::Write(Ok(_)) if matches!(self.requester, Requester::Probe) => HealthSign::Wrote,
             Answer::Write(Ok(WriteReply::Applied)) if !self.is_release => HealthSign::Wrote,
             // The error is about this record. A probe of its key would fail before its write, so
             // the key must not become that of the next probe.
             Answer::Claim(Err(_)) | Answer::Write(Err(_)) => HealthSign::Nothing,
-            Answer::Claim(Ok(_)) | Answer::Write(Ok(_)) => HealthSign::Read,
+            Answer::Claim(Ok(_)) | Answer::Write(Ok(_)) | Answer::Mark(_) | Answer::LookUp(_) => {
+                HealthSign::Read
+            }
         }
     }
 }
@@ -425,44 +510,30 @@ fn queue_of(owner: &Owner) -> u64 {
 /// failure.
 pub fn exchange_answer(kind: OperationKind, answer: Answer) -> StoreAnswer {
     match kind {
-        OperationKind::Claim => StoreAnswer::Claim(claim_answer(answer)),
+        OperationKind::Claim => StoreAnswer::Claim(answer.into_claim()),
         OperationKind::ClaimInGrace => {
-            StoreAnswer::Claim(claim_answer(answer).map(abandoned_as_in_flight))
+            StoreAnswer::Claim(answer.into_claim().map(abandoned_as_in_flight))
         }
-        OperationKind::Renewal => StoreAnswer::Renew(write_answer(answer)),
-        OperationKind::End => StoreAnswer::End(write_answer(answer)),
-    }
-}
-
-fn claim_answer(answer: Answer) -> Result<ClaimReply, StoreError> {
-    match answer {
-        Answer::Claim(result) => result,
-        Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted => {
-            Err(StoreError::Unavailable)
-        }
+        OperationKind::Renewal => StoreAnswer::Renew(answer.to_write()),
+        OperationKind::End => StoreAnswer::End(answer.to_write()),
     }
 }
 
 /// Turns `Abandoned` into `InFlight`, because after an outage the owner of an expired lease may
 /// still write: see `Health`.
 fn abandoned_as_in_flight(reply: ClaimReply) -> ClaimReply {
-    let ClaimReply::Abandoned { fingerprint, .. } = reply else {
-        return reply;
-    };
+    let elapsed = Duration::ZERO;
+    let remaining = GRACE;
 
-    ClaimReply::InFlight {
-        fingerprint,
-        elapsed: Duration::ZERO,
-        remaining: GRACE,
-    }
-}
-
-/// Returns the result of a fenced write. An answer of another kind is a store failure.
-pub fn write_answer(answer: Answer) -> Result<WriteReply, StoreError> {
-    match answer {
-        Answer::Write(result) => result,
-        Answer::Claim(_) | Answer::NotSent | Answer::UploadInterrupted => {
-            Err(StoreError::Unavailable)
+    if let ClaimReply::Abandoned { fingerprint, .. } = reply {
+        ClaimReply::InFlight {
+            fingerprint,
+            elapsed,
+            remaining,
         }
+    } else if let ClaimReply::OtherCredential(FirstRequest::Abandoned { .. }) = reply {
+        ClaimReply::OtherCredential(FirstRequest::InFlight { elapsed, remaining })
+    } else {
+        reply
     }
 }

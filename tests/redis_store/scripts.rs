@@ -31,12 +31,18 @@ fn each_script_has_the_name_that_redis_gives_it() {
         release,
         upload,
         download,
+        mark,
+        look_up,
     } in [SCRIPTS, COMPACT_SCRIPTS]
     {
-        let named =
-            [claim, renew, complete, fail, release, upload, download].map(|script| script.sha1);
-        let right = [claim, renew, complete, fail, release, upload, download]
-            .map(|Script { source, .. }| redis.command(&["SCRIPT", "LOAD", source]));
+        let named = [
+            claim, renew, complete, fail, release, upload, download, mark, look_up,
+        ]
+        .map(|script| script.sha1);
+        let right = [
+            claim, renew, complete, fail, release, upload, download, mark, look_up,
+        ]
+        .map(|Script { source, .. }| redis.command(&["SCRIPT", "LOAD", source]));
         assert_eq!(
             named.as_slice(),
             right.as_slice(),

@@ -191,6 +191,7 @@ proptest! {
                     Answer::Claim(Err(error)) => prop_assert_eq!(*error, StoreError::Unavailable),
                     Answer::NotSent => {}
                     Answer::Write(_) | Answer::UploadInterrupted => prop_assert!(false, "no write was asked for"),
+                    Answer::ClaimedWithMark { .. } | Answer::Mark(_) | Answer::LookUp(_) => prop_assert!(false, "no claim has a mark"),
                 }
                 prop_assert!(answered.insert(ticket, answer).is_none(), "{} was answered twice", ticket);
             }

@@ -113,9 +113,10 @@ impl Target {
                         WriteReply::Stale
                     }))
                 }
-                operation @ (Operation::Claim(_) | Operation::Write(..)) => {
-                    carry_out(redis, operation, self.proxy.memory.now())
-                }
+                operation @ (Operation::Claim(_)
+                | Operation::Write(..)
+                | Operation::Mark(..)
+                | Operation::LookUp(..)) => carry_out(redis, operation, self.proxy.memory.now()),
             };
             self.proxy.answer(request.ticket, answer);
         }

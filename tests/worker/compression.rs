@@ -359,6 +359,7 @@ fn an_embedded_store_takes_a_compressed_write() {
             key,
             terms,
             provenance: Rc::default(),
+            mark: None,
         },
         now,
     );

@@ -2,7 +2,7 @@
 //! order's ID. The label `error` keeps the start of a failed response.
 
 use idempotency::record::Reason;
-use idempotency::request::labels::{MAX_LABELS_BYTES, MAX_VALUE_BYTES};
+use idempotency::request::labels::{MAX_LABELS_BYTES, MAX_VALUE_BYTES, key_hash};
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{ClaimReply, Write};
 use serde_json::{Value, json};
@@ -357,4 +357,33 @@ fn released_claims_leave_room_for_the_labels_of_new_payments() {
     }
 
     assert_eq!((proxy.executions.len(), store.0.len()), (512, 0));
+}
+
+#[test]
+fn under_a_basic_credential_only_sealed_labels_have_the_whole_key() {
+    let rule = json!({"scope": [{"authorization": true}], "labels": ["key"], "mark_keys": "none"});
+    let key = format!("pay_{}-2", crate::marks::KEY);
+    let request = |key: &str, credential| Request::post(key, "").and("authorization", credential);
+
+    assert_eq!(
+        labels_of(rule.clone(), &request(&key, "basic YTpi")),
+        json!({"key:end": "a57f9324", "key:hash": key_hash(key.as_bytes())})
+    );
+    assert_eq!(
+        labels_of(rule.clone(), &request("abc", "Basic YTpi")),
+        json!({"key:hash": "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"})
+    );
+    assert_eq!(
+        labels_of(rule.clone(), &request(&key, "Bearer t")),
+        json!({"key": key})
+    );
+
+    // A sealed label is as long as its text, so the length shows that it has the same labels.
+    let protect = json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"});
+    let [basic, bearer] = ["Basic YTpi", "Bearer t"].map(|credential| {
+        let mut proxy = proxy_with(json!({"protect": protect}), rule.clone());
+        proxy.send(&request(&key, credential));
+        grant(&mut proxy)
+    });
+    assert!(basic.starts_with("sealed:") && basic.len() == bearer.len());
 }

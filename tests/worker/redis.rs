@@ -288,6 +288,7 @@ impl Redis {
                     WriteReply::Applied | WriteReply::AppliedAsTombstone => vec![text("applied")],
                 }
             }
+            Operation::Mark(..) | Operation::LookUp(..) => panic!("the fake has no marks"),
             Operation::Probe(key, owner) => {
                 let is_there = self
                     .store
@@ -329,6 +330,7 @@ impl Redis {
                 | ClaimReply::InFlight { .. }
                 | ClaimReply::Abandoned { .. }
                 | ClaimReply::Completed { .. }
+                | ClaimReply::OtherCredential(_)
                 | ClaimReply::Failed { .. }) => words_of(&reply),
             },
         })
@@ -462,6 +464,7 @@ fn script_of(word: &[u8]) -> Option<Script> {
             release,
             upload,
             download,
+            ..
         } = scripts;
         [claim, renew, complete, fail, release, upload, download]
     });
@@ -522,6 +525,7 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
             key,
             terms,
             provenance: Default::default(),
+            mark: None,
         });
     }
 
@@ -591,6 +595,7 @@ fn words_of(reply: &ClaimReply) -> Vec<Vec<u8>> {
             let (elapsed, remaining) = (number(elapsed.as_millis()), number(remaining.as_millis()));
             vec![text("in_flight"), digits(fingerprint), elapsed, remaining]
         }
+        ClaimReply::OtherCredential(_) => panic!("no script gives this reply"),
         ClaimReply::Abandoned { fingerprint, .. } => vec![text("abandoned"), digits(fingerprint)],
         ClaimReply::Completed {
             fingerprint,

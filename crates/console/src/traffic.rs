@@ -26,6 +26,7 @@ const LINES: [(&str, &[&str]); 3] = [
             "conflicts",
             "mismatches",
             "failed_replies",
+            "other_credential",
             "not_kept_replies",
             "store_full",
             "execution_unavailable",

@@ -150,6 +150,7 @@ fn claim_with_lease(key: u32, owner: u8, lock_ttl: Duration) -> Claim {
             on_abandoned: OnAbandoned::Takeover,
         },
         provenance: Default::default(),
+        mark: None,
     }
 }
 

@@ -4,7 +4,8 @@
 //! the request and for the error, and a sealed part is an encrypted one.
 
 use idempotency::record::encryption::{LabelPart, Protection, label_sealed_with};
-use idempotency::request::key::StoreKey;
+use idempotency::request::key::{MarkName, StoreKey};
+use idempotency::request::labels::{KEY_END_LABEL, KEY_HASH_LABEL, MARK_LABEL};
 use serde_json::{Map, Value};
 
 /// A client has chosen the values, so whoever shows one has to keep it text.
@@ -13,6 +14,8 @@ pub struct Labels {
     /// Strings by name. `caller` is a list if the scope has several parts, and `null` if all
     /// callers share it.
     pub values: Map<String, Value>,
+    /// The name of the record's mark, which is not shown.
+    pub(crate) mark: Option<MarkName>,
     /// The parts that [`Self::reveal`] has not opened.
     sealed: Vec<(LabelPart, String)>,
 }
@@ -45,7 +48,10 @@ impl Labels {
     /// Adds the values in the JSON of one part. JSON of another shape is ignored.
     fn add(&mut self, part: LabelPart, json: &str) {
         match (part, serde_json::from_str(json)) {
-            (LabelPart::Request, Ok(Value::Object(values))) => self.values.extend(values),
+            (LabelPart::Request, Ok(Value::Object(mut values))) => {
+                self.mark = values.remove(MARK_LABEL).as_ref().and_then(parse_mark_name);
+                self.values.extend(values);
+            }
             (LabelPart::Error, Ok(text @ Value::String(_))) => {
                 self.values.insert("error".to_owned(), text);
             }
@@ -78,7 +84,14 @@ impl Labels {
     /// Names and values for people: the request first, then the operator's own values, then the
     /// error.
     pub fn shown(&self) -> Vec<(&str, String)> {
-        const FIRST: [&str; 4] = ["method", "path", "key", "caller"];
+        const FIRST: [&str; 6] = [
+            "method",
+            "path",
+            "key",
+            KEY_END_LABEL,
+            KEY_HASH_LABEL,
+            "caller",
+        ];
         let custom = self
             .values
             .keys()
@@ -91,4 +104,9 @@ impl Labels {
             .filter(|(_, text)| !text.is_empty())
             .collect()
     }
+}
+
+fn parse_mark_name(label: &Value) -> Option<MarkName> {
+    let number = u128::from_str_radix(label.as_str()?, 16).ok()?;
+    Some(MarkName::from_bytes(number.to_be_bytes()))
 }

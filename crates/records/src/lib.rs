@@ -16,6 +16,7 @@ pub mod grpc_answer;
 mod kind;
 pub mod labels;
 pub mod locate;
+mod mark;
 pub mod pace;
 pub mod plain;
 pub mod record;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use idempotency::config::RecordFormat;
-use idempotency::record::{Provenance, Reason};
+use idempotency::record::{Owner, Provenance, Reason};
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 
 use crate::kind::Kind;
@@ -229,6 +229,12 @@ pub struct Stored {
 }
 
 impl Found {
+    /// Returns `None` if the stored owner is malformed.
+    pub(crate) fn parsed_owner(&self) -> Option<Owner> {
+        let number = u128::from_str_radix(&self.owner, 16).ok()?;
+        Some(Owner::from_bytes(number.to_be_bytes()))
+    }
+
     /// A key whose value has no fields to show.
     pub fn unreadable(key: &str, why: Obstacle, expires_in: Option<Duration>) -> Self {
         let nothing = Stored {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use idempotency::config::Rule;
+use idempotency::request::labels::{KEY_END_LABEL, KEY_HASH_LABEL, key_hash};
 use percent_encoding::percent_decode_str;
 
 use crate::blind_spot::BlindSpot;
@@ -224,6 +225,11 @@ impl Search {
         let has_unnamed_clue = self.clues.iter().any(|clue| clue.name().is_none());
 
         let mut names: BTreeSet<&str> = found.labels.values.keys().map(String::as_str).collect();
+        // A hash answers for the key.
+        names.remove(KEY_END_LABEL);
+        if names.remove(KEY_HASH_LABEL) {
+            names.insert(KEY);
+        }
         if !found.request.is_empty() {
             names.insert(REQUEST_ID);
         }
@@ -360,6 +366,11 @@ impl Clue {
 
         match self {
             Self::Any(_) if labels.values.is_empty() || is_sealed => unknown,
+            Self::Label { name, .. }
+                if name == KEY && labels.values.contains_key(KEY_HASH_LABEL) =>
+            {
+                Fit::No
+            }
             Self::Label { name, .. } if !labels.values.contains_key(name) => unknown,
             Self::RequestId(_) if found.request.is_empty() => Fit::Unlabelled,
             Self::Any(_) | Self::Label { .. } | Self::RequestId(_) => Fit::No,
@@ -373,6 +384,7 @@ impl Clue {
                 texts(found).any(|text| self.matches(text))
                     || self.matches(&found.trace)
                     || self.is_in_path(found)
+                    || self.is_hashed_key(found)
             }
             Self::Label { name, value } => {
                 // What looks like a name may be the start of a value.
@@ -387,19 +399,34 @@ impl Clue {
 
     /// Whether `text` is the clue's value, with or without its quotes.
     fn matches(&self, text: &str) -> bool {
+        !text.is_empty() && self.spellings().contains(&text)
+    }
+
+    fn spellings(&self) -> [&str; 2] {
         let value = self.value();
         // A header has its key in quotes, and so has JSON.
         let unquoted = value
             .strip_prefix('"')
             .and_then(|rest| rest.strip_suffix('"'))
             .unwrap_or(value);
+        [value, unquoted]
+    }
 
-        !text.is_empty() && (text == value || text == unquoted)
+    /// Whether the record has a hash of its key in place of the key, and it is that of the clue's
+    /// value.
+    fn is_hashed_key(&self, found: &Found) -> bool {
+        let is_hash = |hash: &&str| {
+            let mut spellings = self.spellings().into_iter();
+            spellings.any(|key| key_hash(key.as_bytes()) == *hash)
+        };
+        found.labels.texts(KEY_HASH_LABEL).iter().any(is_hash)
     }
 
     fn is_in_label(&self, found: &Found, name: &str) -> bool {
         let texts = found.labels.texts(name);
-        texts.iter().any(|text| self.matches(text)) || (name == PATH && self.is_in_path(found))
+        texts.iter().any(|text| self.matches(text))
+            || (name == PATH && self.is_in_path(found))
+            || (name == KEY && self.is_hashed_key(found))
     }
 
     /// Returns whether a segment of the record's path is the clue's value.

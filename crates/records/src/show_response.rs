@@ -7,6 +7,7 @@ use idempotency::record::compression::inflated;
 use idempotency::record::encryption::sealed_with;
 use idempotency::request::grpc::Message;
 use idempotency::request::key::hex;
+use idempotency::request::variant::VARIANT_HEADER;
 use idempotency_grpc::{self as grpc, Status};
 use serde_json::{Map, Value, json};
 
@@ -42,7 +43,10 @@ fn messages<'a>(response: &StoredResponse<'a>) -> Option<Vec<Message<'a>>> {
 pub fn decode<'a>(
     inflated: &'a Result<Cow<'_, [u8]>, DecodeError>,
 ) -> Result<StoredResponse<'a>, DecodeError> {
-    StoredResponse::decode(inflated.as_ref().map_err(|error| *error)?)
+    let mut response = StoredResponse::decode(inflated.as_ref().map_err(|error| *error)?)?;
+    // That line is about the request, and no client gets it.
+    response.headers.retain(|(name, _)| *name != VARIANT_HEADER);
+    Ok(response)
 }
 
 /// Describes a stored response as JSON. One that is encrypted or can't be decoded gets only a short

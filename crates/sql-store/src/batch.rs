@@ -4,11 +4,13 @@
 //! writes each changed row unless another writer was faster. A row's head is the record without its
 //! response.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
+use idempotency::record::mark::MarkWrite;
 use idempotency::record::row::{
     Change, Decision, Found, Head, Now, Reply, Request, Situation, decide,
 };
@@ -30,6 +32,15 @@ pub struct Job {
     pub request: Request,
     /// On the store's clock.
     pub not_after: Timestamp,
+    /// Set for a claim that has a mark.
+    pub mark: Option<MarkJob>,
+}
+
+/// The mark that a granted claim takes in its own commit. If that fails, the filter asks for the
+/// mark by itself.
+pub struct MarkJob {
+    pub key: Key,
+    pub write: MarkWrite,
 }
 
 /// What lasts from one batch to the next.
@@ -54,8 +65,8 @@ struct OpenJob<'a> {
 /// What the database has for a job.
 struct Read {
     row: Option<Row>,
-    /// The job is a probe for a record that an operator has deleted.
-    was_forgotten: bool,
+    /// The row under the job's `second_key`.
+    second_row: Option<Row>,
 }
 
 /// The state of one key during a round: its row as it was read, and what the round's jobs have made
@@ -83,6 +94,7 @@ pub fn execute(backend: &mut dyn Backend, key: Key, request: Request) -> Result<
         key,
         request,
         not_after: Timestamp::from_millis(u64::MAX),
+        mark: None,
     };
 
     let _ = Batches::default().run(backend, &[job], &mut |_, answer| {
@@ -138,11 +150,16 @@ impl Batches {
                 Ok(won) => won,
             };
 
+            let lost_keys: Vec<&Key> = (slots.keys().zip(&won))
+                .filter_map(|(key, has_won)| (!has_won).then_some(*key))
+                .collect();
+
             open.clear();
-            for ((key, slot), has_won) in slots.into_iter().zip(won) {
+            for ((key, mut slot), has_won) in slots.into_iter().zip(won) {
                 has_written |= has_won;
                 if has_won {
                     self.uploads.sync_with_record(key, slot.current().head());
+                    slot.take_back_lost_marks(jobs, &lost_keys);
                     slot.answer_after_commit(now, answer);
                 } else if may_retry {
                     slot.reopen_jobs(jobs, &mut open);
@@ -174,7 +191,7 @@ impl Batches {
     ) -> BTreeMap<&'j Key, Slot> {
         let mut slots = BTreeMap::new();
 
-        for (&OpenJob { index, job }, Read { row, was_forgotten }) in open.iter().zip(rows) {
+        for (&OpenJob { index, job }, Read { row, second_row }) in open.iter().zip(rows) {
             let slot: &mut Slot = slots
                 .entry(&job.key)
                 .or_insert_with(|| Slot::new(row.as_ref(), now));
@@ -189,6 +206,8 @@ impl Batches {
             };
             let Decision { reply, change } = decide(&job.request, &situation);
             // A record that an operator has deleted must not look lost to the filter's probe.
+            let was_forgotten =
+                matches!(job.request, Request::Probe { .. }) && second_row.is_some();
             let reply = if was_forgotten && reply == Reply::Stale {
                 Reply::Applied
             } else {
@@ -209,10 +228,20 @@ impl Batches {
 
             // The reply to a late job doesn't depend on the row, so it needn't wait for the commit.
             // If it waited, its missed deadline would fail the write for all jobs.
-            if (slot.is_altered || confirms_row) && reply != Reply::Late {
-                slot.pending_replies.push((index, reply));
-            } else {
+            if reply == Reply::Late || !(slot.is_altered || confirms_row) {
                 answer(index, Ok((reply, now)));
+                continue;
+            }
+
+            let reply = if let (Reply::Claimed { attempt }, Some(mark)) = (&reply, &job.mark)
+                && take_mark(&mut slots, mark, second_row.as_ref(), now)
+            {
+                Reply::ClaimedWithMark { attempt: *attempt }
+            } else {
+                reply
+            };
+            if let Some(slot) = slots.get_mut(&job.key) {
+                slot.pending_replies.push((index, reply));
             }
         }
 
@@ -274,13 +303,17 @@ impl Slot {
     }
 
     fn apply(&mut self, change: Change) {
-        self.is_altered |= matches!(change, Change::Remove | Change::Put { .. });
+        self.is_altered |= matches!(
+            change,
+            Change::Remove | Change::Put { .. } | Change::PutMark { .. }
+        );
 
         match change {
             Change::None | Change::KeepPart => {}
             // The row is written again as it is, so that the reply depends on a commit.
             Change::Confirm => self.changed = Some(self.current().clone()),
             Change::Remove => self.changed = Some(Found::Nothing),
+            Change::PutMark { mark, expires } => self.changed = Some(Found::Mark { mark, expires }),
             Change::Put { head, response } => {
                 self.changed = Some(Found::Head(head));
                 self.response = response.or(self.response.take());
@@ -293,19 +326,33 @@ impl Slot {
     /// on its row.
     fn to_swap<'a>(&'a self, key: &'a Key) -> Swap<'a> {
         let head = self.current().head();
+        let (encoded_head, expires) = self.current().to_row();
         Swap {
             key,
             expected: self.expected,
             // All versions have the same size, so that SQLite can overwrite a row in place.
             version: fastrand::i64(1 << 62..),
-            expires: head.map(|head| head.record.expires).unwrap_or_default(),
+            expires,
             open_since: head.and_then(Head::open_since),
-            head: head.map(Head::encode).unwrap_or_default(),
+            head: encoded_head,
             response: if head.is_some() {
                 self.response.as_deref()
             } else {
                 Some(&[])
             },
+        }
+    }
+
+    /// Reports only the claim where another writer was faster at its mark. `lost_keys` are in
+    /// ascending order.
+    fn take_back_lost_marks(&mut self, jobs: &[Job], lost_keys: &[&Key]) {
+        for (index, reply) in &mut self.pending_replies {
+            let mark = jobs.get(*index).and_then(|job| job.mark.as_ref());
+            if let Reply::ClaimedWithMark { attempt } = *reply
+                && mark.is_none_or(|mark| lost_keys.binary_search(&&mark.key).is_ok())
+            {
+                *reply = Reply::Claimed { attempt };
+            }
         }
     }
 
@@ -340,36 +387,58 @@ impl Slot {
     }
 }
 
-/// Reads the row of each job, and with them the note that an operator may have left for a probe.
+/// Puts the mark of a granted claim into its slot, unless it is another record's. Returns whether it
+/// did.
+fn take_mark<'j>(
+    slots: &mut BTreeMap<&'j Key, Slot>,
+    job: &'j MarkJob,
+    row: Option<&Row>,
+    now: Now,
+) -> bool {
+    let slot = slots.entry(&job.key).or_insert_with(|| Slot::new(row, now));
+    let situation = Situation {
+        found: slot.current(),
+        piece: &[],
+        parts: &[],
+        now,
+        not_after: now.store,
+    };
+
+    let Decision { reply, change } = decide(&Request::Mark(job.write), &situation);
+    slot.apply(change);
+    reply == Reply::Applied
+}
+
+/// Reads the row of each job, and that of its second key.
 fn read(backend: &mut dyn Backend, open: &[OpenJob<'_>]) -> Result<(Vec<Read>, Now), Error> {
-    let note_keys: Vec<Option<Key>> = open.iter().map(|open| note_key(open.job)).collect();
+    let second_keys: Vec<_> = open.iter().map(|open| second_key(open.job)).collect();
     let of_jobs = open.iter().map(|OpenJob { job, .. }| Wanted {
         key: &job.key,
         bytes: job.request.wanted(),
     });
-    let of_notes = note_keys
+    let of_second_keys = second_keys
         .iter()
         .flatten()
         .map(|key| Wanted { key, bytes: 0..0 });
-    let wanted: Vec<_> = of_jobs.chain(of_notes).collect();
+    let wanted: Vec<_> = of_jobs.chain(of_second_keys).collect();
 
     let (mut rows, now) = backend.read(&wanted)?;
-    let mut notes = rows.split_off(open.len().min(rows.len())).into_iter();
+    let mut second_rows = rows.split_off(open.len().min(rows.len())).into_iter();
 
     let mut reads = Vec::with_capacity(rows.len());
-    for (row, note_key) in rows.into_iter().zip(&note_keys) {
-        let was_forgotten = note_key.is_some() && notes.next().flatten().is_some();
-        reads.push(Read { row, was_forgotten });
+    for (row, key) in rows.into_iter().zip(&second_keys) {
+        let second_row = key.as_ref().and_then(|_| second_rows.next().flatten());
+        reads.push(Read { row, second_row });
     }
     Ok((reads, now))
 }
 
-/// The key of the note that says that a probe's record was forgotten. `None` for other jobs.
-fn note_key(job: &Job) -> Option<Key> {
+/// The key of a claim's mark, or of the note that says that a probe's record was forgotten.
+fn second_key(job: &Job) -> Option<Cow<'_, Key>> {
     if let Request::Probe { owner } = &job.request {
-        Some(forgotten::key(owner))
+        Some(Cow::Owned(forgotten::key(owner)))
     } else {
-        None
+        job.mark.as_ref().map(|mark| Cow::Borrowed(&mark.key))
     }
 }
 
@@ -383,7 +452,8 @@ fn write(
 ) -> Result<Vec<bool>, Error> {
     let pending = slots.values().flat_map(|slot| &slot.pending_replies);
     let deadlines = pending.filter_map(|(index, _)| Some(jobs.get(*index)?.not_after));
-    // Every slot has a pending reply, so there is no deadline only if there is no slot.
+    // Every slot has a pending reply, or is the mark of one. So there is no deadline only if there
+    // is no slot.
     let Some(deadline) = deadlines.min() else {
         return Ok(Vec::new());
     };

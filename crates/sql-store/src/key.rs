@@ -1,6 +1,6 @@
 //! The key of a row.
 
-use idempotency::request::key::{hex, parse_hex};
+use idempotency::request::key::{MarkName, StoreKey, hex, parse_hex};
 
 /// The length of a store key in hexadecimal digits.
 const RECORD_ID_LEN: usize = 64;
@@ -20,6 +20,18 @@ impl Key {
         let (prefix, record_id) = name.split_at_checked(name.len().checked_sub(RECORD_ID_LEN)?)?;
         let hash = parse_hex(record_id)?;
         (prefix.len() <= MAX_PREFIX_BYTES).then(|| Self([prefix, &hash].concat()))
+    }
+
+    /// Returns the key of a mark. It begins with a control character, so it lies outside the range
+    /// of any prefix's records.
+    pub fn of_mark(prefix: &[u8], name: &MarkName) -> Option<Self> {
+        (prefix.len() <= MAX_PREFIX_BYTES).then(|| Self([&[1], prefix, name.bytes()].concat()))
+    }
+
+    /// Splits a record's key into its prefix and its store key.
+    pub fn split(&self) -> Option<(&[u8], StoreKey)> {
+        let (prefix, hash) = self.0.split_last_chunk()?;
+        Some((prefix, StoreKey::from_bytes(*hash)))
     }
 
     /// The first and the last key under `prefix` whose store key begins with the hexadecimal

@@ -6,17 +6,22 @@ use std::time::Duration;
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
 use idempotency::quota::fill::Fill;
+use idempotency::record::mark::{MARK_BYTES, Mark, MarkChange, MarkWrite, MarkedRecord, life_for};
 use idempotency::record::row::{Claim, Reply, Request, Writer};
 use idempotency::record::{ClaimTerms, Owner, Provenance, Reason};
 use idempotency::request::fingerprint::Fingerprint;
-use idempotency::request::key::{hex, parse_hex};
+use idempotency::request::key::{MarkName, hex, parse_hex};
 use idempotency::store::redis::MAX_RESPONSE_BYTES;
 use idempotency::store::redis::command::ABSENT;
 use idempotency::store::redis::eviction::{ASYNCHRONOUS, SYNCHRONOUS};
 use idempotency::store::redis::resp::{push_bulk, push_length};
 
-use crate::batch::Job;
+use crate::batch::{Job, MarkJob};
 use crate::key::Key;
+
+/// The place of the identity among a claim's arguments, and its length without a mark's name.
+const IDENTITY_AT: usize = 12;
+const IDENTITY_BYTES: usize = 48;
 
 pub struct Call {
     /// The number with which the reply begins.
@@ -39,11 +44,7 @@ impl Call {
             // A database has an index of its open records. It answers as to an eviction check, so
             // the filter pauses its notes.
             "note" if arguments.len() == 2 => None,
-            _ => Some(Job {
-                key: Key::parse(key)?,
-                request: parse_request(operation, arguments)?,
-                not_after: Timestamp::from_millis(number(not_after)?),
-            }),
+            _ => Some(parse_job(operation, key, not_after, arguments)?),
         };
         Some(Self {
             nonce: number(nonce)?,
@@ -52,10 +53,79 @@ impl Call {
     }
 }
 
-/// Parses the arguments of an operation. Returns `None` if it is unknown or they don't fit it.
+fn parse_job(operation: &str, key: &[u8], not_after: &[u8], arguments: &[&[u8]]) -> Option<Job> {
+    let not_after = Timestamp::from_millis(number(not_after)?);
+    if operation == "mark" {
+        let (prefix, name) = MarkName::parse_key(key)?;
+        return Some(Job {
+            key: Key::of_mark(prefix, &name)?,
+            request: Request::Mark(parse_mark(name, arguments)?),
+            not_after,
+            mark: None,
+        });
+    }
+
+    let key = Key::parse(key)?;
+    let request = parse_request(operation, arguments)?;
+    let mark = if let Request::Claim(claim) = &request {
+        mark_of_claim(&key, &claim.terms, arguments)
+    } else {
+        None
+    };
+    Some(Job {
+        key,
+        request,
+        not_after,
+        mark,
+    })
+}
+
+/// Returns the taking of the mark whose name ends the claim's identity, if it has one.
+fn mark_of_claim(key: &Key, terms: &ClaimTerms, arguments: &[&[u8]]) -> Option<MarkJob> {
+    let name = arguments.get(IDENTITY_AT)?.get(IDENTITY_BYTES..)?;
+    let name = MarkName::from_bytes(name.try_into().ok()?);
+    let (prefix, record) = key.split()?;
+
+    let change = MarkChange::Take {
+        life: life_for(terms.record_ttl),
+        replaces: None,
+    };
+    let mark = Mark::new(record, &terms.owner);
+    Some(MarkJob {
+        key: Key::of_mark(prefix, &name)?,
+        write: MarkWrite { name, mark, change },
+    })
+}
+
+fn parse_mark(name: MarkName, arguments: &[&[u8]]) -> Option<MarkWrite> {
+    let [change, life, bytes] = arguments else {
+        return None;
+    };
+    let life = millis(life)?;
+    let (mark, replaces) = bytes.split_at_checked(MARK_BYTES)?;
+
+    let change = match (*change, replaces) {
+        (b"take", []) => MarkChange::Take {
+            life,
+            replaces: None,
+        },
+        (b"take", owner) => MarkChange::Take {
+            life,
+            replaces: Some(owner.try_into().ok()?),
+        },
+        (b"keep", []) => MarkChange::Keep { life },
+        (b"remove", []) => MarkChange::Remove,
+        _ => return None,
+    };
+    let mark = Mark::decode(mark)?;
+    Some(MarkWrite { name, mark, change })
+}
+
+/// Parses the arguments of an operation on a record. Returns `None` if it is unknown or they don't fit it.
 fn parse_request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
     Some(match (operation, arguments) {
         ("claim", _) => Request::Claim(parse_claim(arguments)?),
+        ("look-up", []) => Request::LookUp,
         ("release", [owner_hex]) => Request::Release {
             owner: owner(owner_hex)?,
         },
@@ -81,8 +151,8 @@ fn parse_request(operation: &str, arguments: &[&[u8]]) -> Option<Request> {
     })
 }
 
-/// Parses the arguments of `claim`. The fourth optional one, the identity, is ignored: it only
-/// repeats two others in a form that suits the Lua scripts.
+/// Parses the arguments of `claim`. The fourth optional one, the identity, is left to
+/// `mark_of_claim`.
 fn parse_claim(arguments: &[&[u8]]) -> Option<Claim> {
     let [
         owner_hex,
@@ -213,6 +283,21 @@ pub fn encode_reply(nonce: u64, now: Timestamp, reply: &Reply) -> Vec<u8> {
         Reply::Late => texts(&["late"]),
         Reply::Unreadable => texts(&["unreadable"]),
         Reply::Claimed { attempt } => texts(&["claimed", &attempt.to_string()]),
+        Reply::ClaimedWithMark { attempt } => texts(&["claimed", &attempt.to_string(), "marked"]),
+        Reply::OtherMark(mark) => framed(&[b"other", &mark.encode()]),
+        Reply::Described(MarkedRecord::Gone) => texts(&["gone"]),
+        Reply::Described(MarkedRecord::InFlight { elapsed, remaining }) => texts(&[
+            "in_flight",
+            &elapsed.as_millis().to_string(),
+            &remaining.as_millis().to_string(),
+        ]),
+        Reply::Described(MarkedRecord::Abandoned { request }) => texts(&["abandoned", request]),
+        Reply::Described(MarkedRecord::Failed { status, request }) => {
+            texts(&["failed", &status.to_string(), request])
+        }
+        Reply::Described(MarkedRecord::Completed { status, request }) => {
+            texts(&["completed", &status.to_string(), request])
+        }
         Reply::InFlight {
             fingerprint,
             elapsed,

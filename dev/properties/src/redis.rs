@@ -166,6 +166,8 @@ pub fn redis_reply(data: &[u8]) {
                     assert!(is_claim(*ticket));
                     assert!(!matches!(reply, Ok(ClaimReply::Claimed { .. })) || says(b"claimed"));
                 }
+                Answer::ClaimedWithMark { .. } => assert!(is_claim(*ticket) && says(b"marked")),
+                Answer::Mark(_) | Answer::LookUp(_) => panic!("nobody asked for {answer:?}"),
                 Answer::Write(reply) => {
                     assert!(!is_claim(*ticket));
                     assert!(*reply != Ok(WriteReply::Applied) || says(b"applied"));
@@ -203,6 +205,7 @@ fn operation(ticket: u64) -> Operation {
             key,
             terms,
             provenance: Default::default(),
+            mark: None,
         });
     }
 

@@ -293,6 +293,7 @@ pub fn embedded_record(data: &[u8]) {
             key,
             terms,
             provenance: Default::default(),
+            mark: None,
         },
         now,
     ) {
@@ -303,6 +304,7 @@ pub fn embedded_record(data: &[u8]) {
                     .is_none_or(|body| body == b"the body that was kept")
             );
         }
+        Ok(ClaimReply::OtherCredential(_)) => panic!("the claim has no mark"),
         Ok(ClaimReply::Claimed { .. }) => assert!(is_index, "a spoilt body freed its key"),
         Ok(
             ClaimReply::InFlight { .. } | ClaimReply::Abandoned { .. } | ClaimReply::Failed { .. },

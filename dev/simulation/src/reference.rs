@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 
 use idempotency::clock::Timestamp;
+use idempotency::record::codec::status_of;
+use idempotency::record::mark::{Mark, MarkDecision, MarkReply, MarkWrite, MarkedRecord};
 use idempotency::record::{
     ClaimDecision, Record, RecordState, WriteDecision, decide_claim, decide_write, in_flight,
 };
 use idempotency::request::key::StoreKey;
-use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
+use idempotency::store::{
+    Claim, ClaimRef, ClaimReply, Store, StoreError, Table, Write, WriteReply,
+};
 
-/// A store without bounds.
+/// A store without bounds. Like a remote one, it has its marks among its records.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct ReferenceStore(pub BTreeMap<StoreKey, Record<Vec<u8>>>);
 
@@ -122,5 +126,32 @@ impl Store for ReferenceStore {
             },
         );
         Ok(WriteReply::Applied)
+    }
+}
+
+impl Table for ReferenceStore {
+    fn look_up(&mut self, key: &StoreKey, now: Timestamp) -> Result<MarkedRecord, StoreError> {
+        let found = self.0.get(key);
+        Ok(MarkedRecord::from_record(
+            found,
+            "",
+            |response| status_of(response),
+            now,
+        ))
+    }
+
+    fn write_mark(&mut self, write: &MarkWrite, now: Timestamp) -> Result<MarkReply, StoreError> {
+        let key = write.entry_key();
+        let found = self.0.get(&key);
+
+        match write.decide(found.and_then(|entry| Mark::from_entry(entry, now))) {
+            MarkDecision::Write { life } => {
+                self.0
+                    .insert(key, write.mark.to_entry(Vec::new(), life, now));
+            }
+            MarkDecision::Delete => drop(self.0.remove(&key)),
+            MarkDecision::Answer(reply) => return Ok(reply),
+        }
+        Ok(MarkReply::Applied)
     }
 }

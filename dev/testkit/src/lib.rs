@@ -33,7 +33,7 @@ use uuid::Uuid;
 pub use self::cli::{config_cases, console, exit, findings, manifests, operator, scratch, verify};
 pub use self::client::grpc;
 pub use self::envoy::{
-    deployment, execution, link, native, retrying_shop, shipped, table, unusual,
+    credentials, deployment, execution, link, native, retrying_shop, shipped, table, unusual,
 };
 pub use self::mesh::mesh_site;
 pub use self::net::{port, relay, tls, wire};

@@ -14,8 +14,8 @@ use crate::config::reader::field::Field;
 use crate::config::reader::value::SizeLimit;
 use crate::config::refusals::Refusals;
 use crate::config::settings::{
-    ExecutionKind, KeyFormat, KeyPolicy, MatchSettings, Mode, OnAbandoned, OnFailure, PathSettings,
-    RuleSettings, SharedSettings, Unprotectable, in_rule,
+    ExecutionKind, KeyFormat, KeyPolicy, MarkKeys, MatchSettings, Mode, OnAbandoned, OnFailure,
+    PathSettings, RuleSettings, SharedSettings, Unprotectable, in_rule,
 };
 use crate::config::statuses::StatusRules;
 use crate::encoding::json_pointer::Pointer;
@@ -68,6 +68,8 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     let key_pointers = body_pointers(&key_from);
     let (fingerprint, fingerprint_previous) = shared.fingerprint.get()?.checked()?;
 
+    let scope = shared.scope.value()?;
+
     let mode = shared.mode.value()?;
     let mut matcher = build_matcher(own.r#match.get()?)?;
     if mode == Mode::Off {
@@ -109,7 +111,12 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         mcp: shared.mcp.value()?,
         upgrade: shared.upgrade.value()?,
         namespace: shared.namespace.value()?,
-        scope: shared.scope.value()?,
+        mark_keys: if scope.has_credential() {
+            shared.mark_keys.value()?
+        } else {
+            MarkKeys::None
+        },
+        scope,
         max_scope_length: shared.max_scope_length.value()?,
         fingerprint,
         fingerprint_previous,

@@ -35,6 +35,18 @@ words! {
         Strict = "strict",
     }
 
+    /// Which keys run only once, even if a retry has another credential.
+    pub enum MarkKeys {
+        /// Keys that contain a UUID or a ULID, which no two callers choose alike.
+        Random = "random",
+        /// All keys. Choose it if every client sends a random token of another kind, such as a
+        /// nanoid.
+        All = "all",
+        /// No key: a retry with a new credential runs again. Choose it if clients send the same
+        /// request with the same UUID for two accounts.
+        None = "none",
+    }
+
     /// What happens to a covered request without a key.
     pub enum MissingKey {
         /// It is refused: 400 `missing-key`.

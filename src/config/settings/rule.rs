@@ -6,7 +6,7 @@ use std::time::Duration;
 use regex_lite::Regex;
 
 use super::policy::{
-    Commit, ExecutionKind, InFlight, KeyFormat, KeySyntax, MissingKey, Mode, OnAbandoned,
+    Commit, ExecutionKind, InFlight, KeyFormat, KeySyntax, MarkKeys, MissingKey, Mode, OnAbandoned,
     OnFailure, Unprotectable,
 };
 use crate::clock::UnixTime;
@@ -155,6 +155,10 @@ settings! {
         /// `failed_status_in_metadata: idempotency-failure`, the 401 names the cause, and is a 503
         /// while the issuer's keys can't be fetched.
         require_caller: bool = false;
+        /// If the scope has `authorization` or a cookie: the keys whose retry [gets
+        /// 424](reference/keys.md#a-retry-with-a-new-credential) and doesn't run if that credential
+        /// has changed.
+        mark_keys: MarkKeys = "random";
         /// The longest value of one part of the scope, in bytes.
         max_scope_length: usize [1..=4096] = 255;
         fingerprint: FingerprintSettings = {};

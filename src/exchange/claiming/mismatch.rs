@@ -124,6 +124,7 @@ impl Claiming {
         let mut request = self.request;
         let own_key = request.key;
         request.key = own_key.for_redirect(self.fingerprint.bytes());
+        request.mark = None;
 
         let mut claiming = request_claim_as(request, self.digests, self.fingerprint, None, cx);
         claiming.redirect_of = Some(own_key);
@@ -158,7 +159,7 @@ impl Request {
     /// Refuses a request whose key was used for another request. If the redirect lookup has failed
     /// with `error`, reports the store as unavailable instead, because a 422 could make the client
     /// pay again under a new key.
-    fn refuse_mismatch(
+    pub(in crate::exchange) fn refuse_mismatch(
         &self,
         key: &StoreKey,
         error: Option<StoreError>,

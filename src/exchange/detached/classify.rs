@@ -64,7 +64,7 @@ pub(super) fn classify(
     if cx.refusal_context.is_grpc() && response.lacks_grpc_status() {
         cx.push(Effect::Warn(Warning::GrpcStatusMissing));
     }
-    cx.warn_of_unstable_scope(&lease.rule, headers);
+    cx.warn_of_unstable_scope(&lease.rule, &lease.client_key, headers);
 
     let head = ResponseHead {
         status,

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::record::{ShadowResponse, Status};
+use super::record::{BODY_HASH, ShadowResponse, Status, stored_value};
 use super::{Phase, Shadow};
 use crate::exchange::lease::Lease;
 use crate::exchange::{Effect, StepContext, StoreAnswer, StoreOp};
@@ -12,7 +12,8 @@ use crate::record::Reason;
 use crate::record::codec::StoredResponse;
 use crate::request::fingerprint::RequestDigests;
 use crate::response::outcome::Outcome;
-use crate::store::{ClaimRef, ClaimReply, StoreError, Write, WriteReply};
+use crate::response::refusal::OTHER_CREDENTIAL;
+use crate::store::{ClaimRef, ClaimReply, FirstRequest, StoreError, Write, WriteReply};
 
 impl Shadow {
     /// Handles the store's answer to a claim, a renewal or the final write. The phase becomes
@@ -79,9 +80,15 @@ impl Shadow {
                 };
                 return self.on_granted(claim, ended, cx);
             }
-            Ok(ClaimReply::InFlight { .. }) => (Counter::ShadowConflicts, "in_flight"),
+            Ok(
+                ClaimReply::InFlight { .. }
+                | ClaimReply::OtherCredential(FirstRequest::InFlight { .. }),
+            ) => (Counter::ShadowConflicts, "in_flight"),
             Ok(ClaimReply::Abandoned { .. }) => (Counter::ShadowFailedReplies, "abandoned"),
             Ok(ClaimReply::Failed { .. }) => (Counter::ShadowFailedReplies, "failed"),
+            Ok(ClaimReply::OtherCredential(_)) => {
+                (Counter::ShadowOtherCredential, OTHER_CREDENTIAL)
+            }
             Ok(ClaimReply::Completed { response, .. }) => {
                 return self.on_completed(response, ended, cx);
             }
@@ -152,12 +159,11 @@ impl Shadow {
             return self.report_store_error("store_unreadable", cx);
         };
 
-        // The only header of a shadow record is the hash of its request's raw body.
-        let has_other_bytes = stored
-            .headers
-            .iter()
-            .any(|(_, stored_hash)| *stored_hash != self.body_hash);
-        if has_other_bytes {
+        let (variant_header, digest) = cx.refusal_context.variant.stored_line();
+        if stored_value(&stored, variant_header).unwrap_or_default() != digest {
+            return self.report_answer(Counter::ShadowMismatches, "mismatch", cx);
+        }
+        if stored_value(&stored, BODY_HASH).is_some_and(|hash| hash != self.body_hash) {
             cx.count(Counter::ShadowMismatchByBytesOnly);
         }
 

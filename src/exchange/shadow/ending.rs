@@ -47,7 +47,7 @@ impl Shadow {
             detached.note_wait(cx.now);
         }
         if let Some(headers) = headers {
-            cx.warn_of_unstable_scope(&self.rule, headers);
+            cx.warn_of_unstable_scope(&self.rule, &self.client_key, headers);
         }
 
         let head = ResponseHead {
@@ -116,6 +116,9 @@ impl Shadow {
         self.response_bytes = capture.measured_bytes();
         self.temporary_error = capture.temporary_error();
         report_ignored_control_header(capture.verdict(), &self.rule, cx);
+        if let Phase::HoldingLease(_) = self.phase {
+            cx.remove_mark_if_declined(capture, &self.rule, self.owner);
+        }
     }
 
     /// Ends the claim when the stream closes, unless the response has ended it already.
@@ -252,7 +255,7 @@ impl Shadow {
                     .byte_demand
                     .add(self.response_bytes, record_ttl);
                 Write::Complete {
-                    response: kept.encode(&self.body_hash),
+                    response: kept.encode(&self.body_hash, &cx.refusal_context.variant),
                     record_ttl,
                 }
             }
@@ -264,6 +267,11 @@ impl Shadow {
             ClaimEnd::Release(_) => Write::Release,
         };
         cx.env.records.end(&claim, &write, &self.rule, cx.now);
+        if self.mark.is_some() {
+            cx.env
+                .records
+                .count_mark(&claim, &write, self.rule.mode, cx.now);
+        }
         cx.push(Effect::Store(StoreOp::End(claim, write)));
     }
 }

@@ -27,7 +27,6 @@ mod record;
 mod report;
 mod request;
 
-use std::fmt;
 use std::rc::Rc;
 
 use self::detached::Detached;
@@ -45,21 +44,11 @@ use crate::quota::budget::Reservation;
 use crate::record::{Owner, Provenance};
 use crate::request::fingerprint::{FingerprintHasher, RequestDigests};
 use crate::request::grpc::is_call;
-use crate::request::key::{IdempotencyKey, StoreKey};
+use crate::request::key::{IdempotencyKey, MarkStem, StoreKey};
 use crate::response::capture::Capture;
 use crate::response::outcome::Outcome;
 use crate::response::temporary::TemporaryError;
 use crate::response::verdict::RecordTerms;
-use crate::store::Store;
-
-/// The embedded table of the rules in shadow mode.
-pub struct ShadowTable(pub Box<dyn Store>);
-
-impl fmt::Debug for ShadowTable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ShadowTable")
-    }
-}
 
 #[derive(Debug)]
 pub(super) struct Shadow {
@@ -67,6 +56,7 @@ pub(super) struct Shadow {
     owner: Owner,
     client_key: IdempotencyKey,
     key: StoreKey,
+    mark: Option<MarkStem>,
     provenance: Rc<Provenance>,
     /// Set if the key may be in the body.
     partial_identity: Option<PartialIdentity>,
@@ -114,15 +104,21 @@ impl Shadow {
         cx: &mut StepContext<'_>,
     ) -> Option<Self> {
         let is_call = is_call(&rule, head.headers);
-        let (Identity { client_key, key }, partial_identity) =
-            match identify(&rule, head, is_call, cx) {
-                Ok(identity) => identity,
-                Err(why) => {
-                    count_ignored_key(&why, &rule, head, cx);
-                    report::unclaimed(why, &rule, cx);
-                    return None;
-                }
-            };
+        let (
+            Identity {
+                client_key,
+                key,
+                mark,
+            },
+            partial_identity,
+        ) = match identify(&rule, head, is_call, cx) {
+            Ok(identity) => identity,
+            Err(why) => {
+                count_ignored_key(&why, &rule, head, cx);
+                report::unclaimed(why, &rule, cx);
+                return None;
+            }
+        };
 
         let hasher = start_hasher(&rule, head, is_call, partial_identity.as_ref());
         let call = is_call.then(OpenCall::default);
@@ -130,6 +126,7 @@ impl Shadow {
         let held = cx.env.shadow_held.begin(key.caller());
         let mut shadow = Self {
             key,
+            mark,
             client_key,
             provenance: Rc::new(cx.env.provenance(&rule, head.headers).in_shadow()),
             detached: Detached::for_request(&rule, &cx.env.config, head),

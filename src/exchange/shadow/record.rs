@@ -6,11 +6,15 @@ use std::rc::Rc;
 use crate::encoding::digits::parse_decimal;
 use crate::http::grpc::{self, Code};
 use crate::record::codec::{ResponseEncoder, StoredResponse};
+use crate::request::variant::Variant;
 use crate::response::capture::Capture;
 use crate::response::temporary::TemporaryError;
 
 /// The HTTP status of a gRPC response, whatever has happened.
 const GRPC_HTTP_STATUS: u16 = 200;
+
+/// The stored header with the hash of the request's raw body.
+pub(super) const BODY_HASH: &[u8] = b"spelling";
 
 /// The status of a response of the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,10 +105,12 @@ impl ShadowResponse {
     }
 
     /// Encodes the response of a shadow record: the status, an empty body if a replay would have
-    /// been possible, and `body_hash`, if there is one, as its only header. A gRPC status is a
-    /// trailer.
-    pub fn encode(self, body_hash: &[u8]) -> Rc<[u8]> {
-        let headers = (!body_hash.is_empty()).then_some((&b"spelling"[..], body_hash));
+    /// been possible, and as headers `body_hash` and the variant's digest, unless they are empty. A
+    /// gRPC status is a trailer.
+    pub fn encode(self, body_hash: &[u8], variant: &Variant) -> Rc<[u8]> {
+        let headers = [(BODY_HASH, body_hash), variant.stored_line()]
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty());
 
         let bytes = match self {
             Self::Whole(Status::Http(status)) => {
@@ -121,4 +127,9 @@ impl ShadowResponse {
         };
         Rc::from(bytes.unwrap_or_default())
     }
+}
+
+pub(super) fn stored_value<'a>(stored: &StoredResponse<'a>, name: &[u8]) -> Option<&'a [u8]> {
+    let line = stored.headers.iter().find(|(found, _)| *found == name);
+    line.map(|(_, value)| *value)
 }

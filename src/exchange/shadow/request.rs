@@ -86,6 +86,7 @@ impl Shadow {
                 Ok(identity) => {
                     self.client_key = identity.client_key;
                     self.key = identity.key;
+                    self.mark = identity.mark;
                 }
                 Err(why) => return report::unclaimed(why, &self.rule, cx),
             }
@@ -103,6 +104,9 @@ impl Shadow {
             key: self.key,
             terms,
             provenance: self.provenance.clone(),
+            mark: self
+                .mark
+                .map(|mark| mark.name(fingerprint.bytes(), &cx.refusal_context.variant)),
         };
         self.phase = Phase::AwaitingClaim {
             digests,

@@ -12,12 +12,17 @@ use std::time::Duration;
 
 pub use self::head::{Head, Resolution, Upload};
 pub use self::rules::decide;
+use super::codec::STATUS_END;
+use super::mark::{Mark, MarkWrite, MarkedRecord};
 use super::{ClaimTerms, Owner, Provenance, Reason};
 use crate::clock::Timestamp;
 use crate::request::fingerprint::Fingerprint;
 
 /// The most bytes of a response that one reply carries. A longer one is downloaded in parts.
 pub const MAX_PIECE_BYTES: usize = 256 << 10;
+
+/// The first byte of a mark's head, which no record's head has.
+const MARK_FORMAT: u8 = b'm';
 
 /// A moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +41,10 @@ pub enum Found {
     /// A row that this version can't read. It never counts as absent.
     Unreadable,
     Head(Box<Head>),
+    Mark {
+        mark: Mark,
+        expires: Timestamp,
+    },
 }
 
 /// What [`decide`] knows besides the request.
@@ -125,6 +134,10 @@ pub enum Request {
         offset: usize,
         bytes: usize,
     },
+    /// Changes a mark. Its row has the mark as its head.
+    Mark(MarkWrite),
+    /// Describes the record that a mark names.
+    LookUp,
     /// An operator deletes the record.
     Forget {
         shown: Shown,
@@ -159,6 +172,13 @@ pub enum Reply {
     Claimed {
         attempt: u32,
     },
+    /// The claim's mark was taken in the same commit.
+    ClaimedWithMark {
+        attempt: u32,
+    },
+    /// The mark is another's.
+    OtherMark(Mark),
+    Described(MarkedRecord),
     /// `received` is set while a response is on its way.
     InFlight {
         fingerprint: Fingerprint,
@@ -215,6 +235,10 @@ pub enum Change {
         head: Box<Head>,
         response: Option<Vec<u8>>,
     },
+    PutMark {
+        mark: Mark,
+        expires: Timestamp,
+    },
     /// Adds the request's bytes to the parts. Nothing is written.
     KeepPart,
 }
@@ -232,7 +256,22 @@ impl Found {
         if now >= expires {
             return Self::Nothing;
         }
-        Head::decode(head, expires).map_or(Self::Unreadable, |head| Self::Head(Box::new(head)))
+        let found = match head {
+            [MARK_FORMAT, mark @ ..] => Mark::decode(mark).map(|mark| Self::Mark { mark, expires }),
+            _ => Head::decode(head, expires).map(|head| Self::Head(Box::new(head))),
+        };
+        found.unwrap_or(Self::Unreadable)
+    }
+
+    /// Returns the head of the row that holds this, and its expiry. Nothing is an empty head that
+    /// has expired.
+    #[must_use]
+    pub fn to_row(&self) -> (Vec<u8>, Timestamp) {
+        match self {
+            Self::Head(head) => (head.encode(), head.record.expires),
+            Self::Mark { mark, expires } => ([vec![MARK_FORMAT], mark.encode()].concat(), *expires),
+            Self::Nothing | Self::Unreadable => Default::default(),
+        }
     }
 
     #[must_use]
@@ -253,6 +292,8 @@ impl Request {
             0..claim.room_bytes.min(MAX_PIECE_BYTES)
         } else if let Self::Download { offset, bytes, .. } = self {
             *offset..offset.saturating_add((*bytes).min(MAX_PIECE_BYTES))
+        } else if let Self::LookUp = self {
+            0..STATUS_END
         } else {
             0..0
         }
@@ -278,6 +319,8 @@ impl Request {
             | Self::Release { .. }
             | Self::Probe { .. }
             | Self::Download { .. }
+            | Self::Mark(_)
+            | Self::LookUp
             | Self::Forget { .. } => &[],
         }
     }

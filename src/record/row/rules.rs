@@ -13,6 +13,8 @@ use super::{
     Writer,
 };
 use crate::clock::Timestamp;
+use crate::record::codec::status_of;
+use crate::record::mark::{MarkDecision, MarkReply, MarkWrite, MarkedRecord};
 use crate::record::{
     ClaimDecision, Owner, Provenance, Reason, Record, RecordState, WriteDecision, WriteKind,
     decide_claim, decide_write, in_flight,
@@ -24,7 +26,14 @@ pub fn decide(request: &Request, situation: &Situation<'_>) -> Decision {
     if situation.now.store > situation.not_after {
         return reply_only(Reply::Late);
     }
-    if *situation.found == Found::Unreadable {
+    let is_for_mark = matches!(request, Request::Mark(_));
+    let is_readable = match situation.found {
+        Found::Nothing => true,
+        Found::Unreadable => false,
+        Found::Head(_) => !is_for_mark,
+        Found::Mark { .. } => is_for_mark,
+    };
+    if !is_readable {
         return reply_only(Reply::Unreadable);
     }
 
@@ -63,6 +72,8 @@ pub fn decide(request: &Request, situation: &Situation<'_>) -> Decision {
             bytes,
         } => situation.add_part(writer, *life, *total, *offset, bytes),
         Request::Download { owner, length, .. } => situation.download(owner, *length),
+        Request::Mark(write) => situation.write_mark(write),
+        Request::LookUp => situation.look_up(),
         Request::Forget { shown } => situation.forget(shown),
         Request::Resolve {
             shown,
@@ -374,6 +385,40 @@ impl Situation<'_> {
         } else {
             reply_only(Reply::Changed)
         }
+    }
+
+    fn write_mark(&self, write: &MarkWrite) -> Decision {
+        let found = if let Found::Mark { mark, .. } = self.found {
+            Some(*mark)
+        } else {
+            None
+        };
+
+        let change = match write.decide(found) {
+            MarkDecision::Write { life } => Change::PutMark {
+                mark: write.mark,
+                expires: self.now.store.after(life),
+            },
+            MarkDecision::Delete => Change::Remove,
+            MarkDecision::Answer(MarkReply::Applied) => Change::None,
+            MarkDecision::Answer(MarkReply::Other(mark)) => {
+                return reply_only(Reply::OtherMark(mark));
+            }
+        };
+        Decision {
+            reply: Reply::Applied,
+            change,
+        }
+    }
+
+    fn look_up(&self) -> Decision {
+        let head = self.found.head();
+        reply_only(Reply::Described(MarkedRecord::from_record(
+            head.map(|head| &head.record),
+            head.map_or("", |head| &head.provenance.request),
+            |_| status_of(self.piece),
+            self.now.store,
+        )))
     }
 
     /// Deletes the record for an operator, if it is still as it was shown.

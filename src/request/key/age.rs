@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::random::is_standard_variant;
 use super::{IdempotencyKey, KeyError};
 use crate::clock::UnixTime;
 use crate::config::{KeyFormat, Rule};
@@ -52,8 +53,7 @@ impl IdempotencyKey {
 /// Returns the time of a UUID if it has version 7 (RFC 9562 section 5.7).
 pub(super) fn uuid7_time(uuid: &[u8]) -> Option<UnixTime> {
     let is_version_7 = uuid.get(14) == Some(&b'7');
-    let has_standard_variant = b"89abAB".contains(uuid.get(19)?);
-    if !is_version_7 || !has_standard_variant {
+    if !is_version_7 || !is_standard_variant(uuid.get(19)) {
         return None;
     }
 

@@ -8,10 +8,14 @@
 mod age;
 mod error;
 mod grammar;
+mod mark_name;
+mod random;
 mod store_key;
 
 pub use error::KeyError;
 pub use grammar::{IdempotencyKey, parse_key};
+#[doc(hidden)]
+pub use mark_name::{MarkName, MarkStem};
 pub use store_key::StoreKey;
 
 pub use crate::encoding::hex_text::{ShortHex, hex, parse_hex};

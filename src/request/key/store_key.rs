@@ -1,6 +1,7 @@
 //! The name of a record in every store. Its derivation never changes, because records outlive a
 //! release.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -51,10 +52,7 @@ impl StoreKey {
     /// Derives the store key under a rule. Shadow mode uses a separate namespace.
     #[must_use]
     pub fn under(rule: &Rule, scope: &ScopeValues, key: &IdempotencyKey) -> StoreKey {
-        match rule.mode {
-            Mode::Shadow => Self::derive(&[SHADOW_NAMESPACE, &rule.namespace].concat(), scope, key),
-            Mode::Enforce | Mode::Off => Self::derive(&rule.namespace, scope, key),
-        }
+        Self::derive(&namespace_of(rule), scope, key)
     }
 
     /// Derives the key that stores the redirect for the fingerprint `request`. The redirected
@@ -116,6 +114,14 @@ impl StoreKey {
     #[must_use]
     pub fn tag(&self) -> [u8; 16] {
         self.hash.first_chunk().copied().unwrap_or_default()
+    }
+}
+
+/// Returns the namespace of the rule's records and marks.
+pub(super) fn namespace_of(rule: &Rule) -> Cow<'_, str> {
+    match rule.mode {
+        Mode::Shadow => [SHADOW_NAMESPACE, &rule.namespace].concat().into(),
+        Mode::Enforce | Mode::Off => rule.namespace.as_str().into(),
     }
 }
 

@@ -52,7 +52,7 @@ mod table;
 pub use self::geometry::Geometry;
 pub use self::namespace::{OpenError, default_namespace, other_rules_warning, replace_rules_hash};
 
-use self::entry::BucketEntry;
+use self::entry::{BucketEntry, ResponseRef};
 use self::geometry::Seed;
 use self::grants::GroupSweep;
 use self::ledger::first_grant;
@@ -60,11 +60,13 @@ use self::names::Names;
 use self::namespace::{Descriptor, open_namespace};
 use self::table::{find, status_tombstone};
 use super::transition::changed;
-use super::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
+use super::{Claim, ClaimRef, ClaimReply, Store, StoreError, Table, Write, WriteReply};
 use crate::cas::Cas;
 use crate::clock::Timestamp;
 use crate::config::{SharedDataConfig, WhenFull};
+use crate::record::mark::{Mark, MarkDecision, MarkReply, MarkWrite, MarkedRecord};
 use crate::record::{ClaimDecision, Owner, WriteDecision, decide_claim, decide_write, in_flight};
+use crate::request::key::StoreKey;
 
 /// The compare-and-swap retry limit. Each conflict means another worker succeeded, so only a broken
 /// host reaches it.
@@ -271,6 +273,46 @@ impl<C: Cas> Store for SharedDataStore<C> {
 
     fn take_events(&mut self) -> StoreEvents {
         std::mem::take(&mut self.events)
+    }
+}
+
+impl<C: Cas> Table for SharedDataStore<C> {
+    fn look_up(&mut self, key: &StoreKey, now: Timestamp) -> Result<MarkedRecord, StoreError> {
+        let location = self.place_of(key);
+        let loaded = self.load_bucket(location.bucket)?;
+        let found = find(&loaded.bucket, &location, now)?;
+
+        let record = found.as_ref().map(|entry| &entry.record);
+        Ok(MarkedRecord::from_record(
+            record,
+            "",
+            ResponseRef::status,
+            now,
+        ))
+    }
+
+    fn write_mark(&mut self, write: &MarkWrite, now: Timestamp) -> Result<MarkReply, StoreError> {
+        let location = self.place_of(&write.entry_key());
+
+        for _ in 0..MAX_TRIES {
+            let loaded = self.load_bucket(location.bucket)?;
+            let found = find(&loaded.bucket, &location, now)?;
+            let mark = found.and_then(|entry| Mark::from_entry(&entry.record, now));
+
+            let swapped = match write.decide(mark) {
+                MarkDecision::Write { life } => {
+                    let entry = write.mark.to_entry(ResponseRef::Status(0), life, now);
+                    self.put(&location, loaded, entry, now)?
+                }
+                MarkDecision::Delete => self.remove(&location, loaded, now)?,
+                MarkDecision::Answer(reply) => return Ok(reply),
+            };
+            if swapped {
+                return Ok(MarkReply::Applied);
+            }
+        }
+
+        Err(StoreError::Unavailable)
     }
 }
 

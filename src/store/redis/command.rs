@@ -26,6 +26,7 @@ use std::time::Duration;
 use super::context::Context;
 use super::eviction::{self, ServerInfo};
 use super::fault::{Cause, Fault};
+use super::marks::{read_look_up, read_mark};
 use super::operation::{Operation, decimal, millis, read_claim, read_write, text};
 use super::resp::{Value, encode_command};
 use super::ring::{self, RingAppend};
@@ -36,6 +37,7 @@ use super::transfer::{Arrival, Download, MAX_OUTCOME_BYTES, MAX_RESPONSE_BYTES, 
 use super::window::Class;
 use crate::clock::Timestamp;
 use crate::record::compression::inflated_length;
+use crate::record::mark::{MarkReply, MarkedRecord};
 use crate::request::caller::Caller;
 use crate::request::fingerprint::Fingerprint;
 use crate::store::{ClaimReply, StoreError, Write, WriteReply};
@@ -55,13 +57,46 @@ pub const ABSENT: &str = "-";
 pub enum Answer {
     /// A claim's result. After an error it may still have been applied.
     Claim(Result<ClaimReply, StoreError>),
-    /// A write's result. After an error it may still have been applied.
+    /// A database has granted the claim, and has taken its mark in the same commit.
+    ClaimedWithMark {
+        attempt: u32,
+    },
+    /// A write's result, or the error of any operation but a claim. After an error it may still
+    /// have been applied.
     Write(Result<WriteReply, StoreError>),
+    Mark(MarkReply),
+    LookUp(MarkedRecord),
     /// The store is unavailable, and the operation was not executed.
     NotSent,
     /// The upload of a response has ended early, and not for its size: the store has refused it, or
     /// its turn has not come. It may have been applied in part.
     UploadInterrupted,
+}
+
+impl Answer {
+    /// Returns the result of a claim. An answer of another kind is a store failure.
+    ///
+    /// # Errors
+    /// The claim has failed.
+    pub fn into_claim(self) -> Result<ClaimReply, StoreError> {
+        if let Self::Claim(result) = self {
+            result
+        } else {
+            Err(StoreError::Unavailable)
+        }
+    }
+
+    /// Returns the result of a fenced write. An answer of another kind is a store failure.
+    ///
+    /// # Errors
+    /// The write has failed.
+    pub const fn to_write(&self) -> Result<WriteReply, StoreError> {
+        if let Self::Write(result) = self {
+            *result
+        } else {
+            Err(StoreError::Unavailable)
+        }
+    }
 }
 
 /// A request to Redis.
@@ -192,15 +227,17 @@ impl PendingCommand {
 
     /// Returns the class that the command's next step has in the congestion window.
     pub(super) fn class(&self) -> Class {
-        let stores_outcome = matches!(
-            self.operation(),
-            Some(Operation::Write(_, write)) if *write != Write::Release
-        );
+        // A claim that waits for its mark uses up its lease, so it goes before new claims.
+        let is_urgent = match self.operation() {
+            Some(Operation::Write(_, write)) => *write != Write::Release,
+            Some(Operation::Mark(..) | Operation::LookUp(..)) => true,
+            Some(Operation::Claim(_) | Operation::Probe(..)) | None => false,
+        };
 
         match self.step {
             Step::Upload(_) => Class::Upload,
             Step::Download(_) => Class::Download,
-            Step::Whole | Step::Outcome if stores_outcome => Class::Write,
+            Step::Whole | Step::Outcome if is_urgent => Class::Write,
             Step::Whole | Step::Outcome => Class::Claim,
         }
     }
@@ -420,7 +457,8 @@ impl PendingCommand {
     ) {
         operation.push_arguments(argv);
 
-        let identity = if context.sends_identity {
+        let has_mark = matches!(operation, Operation::Claim(claim) if claim.mark.is_some());
+        let identity = if context.sends_identity || (has_mark && context.may_be_database) {
             operation.identity().map(Cow::Owned)
         } else {
             None
@@ -503,9 +541,21 @@ impl PendingCommand {
             return Ok(reply.map(|reply| Answer::Claim(Ok(reply))));
         }
 
-        if let Some(Operation::Claim(claim)) = self.operation() {
-            let reply = self.read_claim_reply(claim.terms.fingerprint, words)?;
-            return Ok(reply.map(|reply| Answer::Claim(Ok(reply))));
+        match (self.operation(), words) {
+            (Some(Operation::Claim(_)), [claimed @ .., Value::Bulk(b"marked")])
+                if let Ok(ClaimReply::Claimed { attempt }) = read_claim(claimed) =>
+            {
+                return Ok(Some(Answer::ClaimedWithMark { attempt }));
+            }
+            (Some(Operation::Claim(claim)), _) => {
+                let reply = self.read_claim_reply(claim.terms.fingerprint, words)?;
+                return Ok(reply.map(|reply| Answer::Claim(Ok(reply))));
+            }
+            (Some(Operation::Mark(..)), _) => return Ok(Some(Answer::Mark(read_mark(words)?))),
+            (Some(Operation::LookUp(..)), _) => {
+                return Ok(Some(Answer::LookUp(read_look_up(words)?)));
+            }
+            (Some(Operation::Write(..) | Operation::Probe(..)) | None, _) => {}
         }
 
         if let Some(step) = self.as_upload().and_then(|upload| upload.next_step(words)) {
@@ -615,8 +665,11 @@ impl PendingCommand {
             let refused = &mut context.out_of_memory;
             match self.operation() {
                 Some(Operation::Claim(claim)) => refused.claims.push(claim.provenance.rule.clone()),
-                Some(Operation::Write(_, Write::Complete { .. })) => refused.completions += 1,
-                Some(Operation::Write(..) | Operation::Probe(..)) | None => {}
+                Some(Operation::Write(_, Write::Complete { .. }) | Operation::Mark(..)) => {
+                    refused.writes += 1;
+                }
+                Some(Operation::Write(..) | Operation::Probe(..) | Operation::LookUp(..))
+                | None => {}
             }
         }
         self.give_up()
@@ -657,7 +710,10 @@ impl PendingCommand {
                 Some(arrival) => Answer::Claim(Ok(arrival.reply)),
                 None => Answer::Claim(Err(error)),
             },
-            Operation::Write(..) | Operation::Probe(..) => Answer::Write(Err(error)),
+            Operation::Write(..)
+            | Operation::Probe(..)
+            | Operation::Mark(..)
+            | Operation::LookUp(..) => Answer::Write(Err(error)),
         };
         Settled::Answered(ticket, answer, self.quiet_at)
     }

@@ -31,6 +31,8 @@ pub struct Context {
     pub(super) key_prefix: String,
     pub(super) scripts: Scripts,
     pub(super) sends_identity: bool,
+    /// The store is behind the store service, and so may take a mark together with its claim.
+    pub may_be_database: bool,
     /// The timeout per command, including its retry.
     pub(super) timeout: Duration,
     attempt_timeout: Duration,
@@ -60,7 +62,8 @@ pub struct Context {
 pub struct OutOfMemory {
     /// The name of each claim's rule.
     pub claims: Vec<String>,
-    pub completions: u64,
+    /// Completions and marks.
+    pub writes: u64,
 }
 
 impl Context {
@@ -70,6 +73,7 @@ impl Context {
             key_prefix,
             scripts,
             sends_identity: false,
+            may_be_database: false,
             timeout,
             attempt_timeout: timeout / 2,
             queue_time: timeout.saturating_mul(QUEUED_TIMEOUTS),

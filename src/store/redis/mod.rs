@@ -35,7 +35,8 @@
 //! While a hash's response of over 512 KiB is read, `download.lua` keeps a copy in blocks under
 //! `<key>:{<key>}`, which is in the same slot.
 //!
-//! `<key_prefix>open` is no record, but the [`ring`].
+//! `<key_prefix>open` is no record, but the [`ring`]. `<key_prefix>m:<name>` is a
+//! [mark](crate::record::mark).
 //!
 //! A record expires with its key. The scripts use TIME, HMGET, HGET, EXISTS, HSET, HDEL, DEL and
 //! PEXPIRE on that key: with EVAL and EVALSHA, that is all an ACL has to allow for hashes. Compact
@@ -49,6 +50,7 @@ pub mod context;
 pub mod eviction;
 pub mod fault;
 pub mod gateway;
+mod marks;
 pub mod operation;
 pub mod pipeline;
 mod queue;

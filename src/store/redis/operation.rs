@@ -7,6 +7,7 @@ use super::fault::{Cause, Fault};
 use super::resp::Value;
 use super::script::{Call, Script, Scripts};
 use crate::config::OnAbandoned;
+use crate::record::mark::{MarkChange, MarkWrite};
 use crate::record::{Owner, Provenance, Reason, identifier};
 use crate::request::fingerprint::{FINGERPRINT_VERSION, Fingerprint};
 use crate::request::key::{StoreKey, hex, parse_hex};
@@ -21,6 +22,10 @@ pub enum Operation {
     /// Ask whether the record has this owner: [`WriteReply::Applied`] if so. It changes nothing,
     /// and fails if the store refuses writes.
     Probe(StoreKey, Owner),
+    /// Change the mark of this owner's claim.
+    Mark(MarkWrite, Owner),
+    /// Describe the record that a mark names, for this owner's claim.
+    LookUp(StoreKey, Owner),
 }
 
 /// The longest TTL that is sent to Redis. One that overflows its clock would leave the record
@@ -72,13 +77,19 @@ impl Operation {
             Self::Claim(claim) => push_claim(argv, claim),
             Self::Write(claim, write) => push_write(argv, claim, write),
             Self::Probe(_, owner) => argv.extend([owned(hex(owner.bytes())), text("probe")]),
+            Self::Mark(write, _) => push_mark(argv, write),
+            Self::LookUp(..) => {}
         }
     }
 
     /// The key's name in Redis.
     #[must_use]
     pub fn key(&self, key_prefix: &str) -> String {
-        [key_prefix, &self.store_key().hex()].concat()
+        if let Self::Mark(write, _) = self {
+            write.name.key(key_prefix)
+        } else {
+            [key_prefix, &self.store_key().hex()].concat()
+        }
     }
 
     /// Returns the record's key.
@@ -87,7 +98,8 @@ impl Operation {
         match self {
             Self::Claim(claim) => &claim.key,
             Self::Write(claim, _) => &claim.key,
-            Self::Probe(key, _) => key,
+            Self::Probe(key, _) | Self::LookUp(key, _) => key,
+            Self::Mark(write, _) => &write.mark.record,
         }
     }
 
@@ -97,19 +109,23 @@ impl Operation {
         match self {
             Self::Claim(claim) => &claim.terms.owner,
             Self::Write(claim, _) => &claim.owner,
-            Self::Probe(_, owner) => owner,
+            Self::Probe(_, owner) | Self::Mark(_, owner) | Self::LookUp(_, owner) => owner,
         }
     }
 
     /// Returns the owner and the fingerprint as raw bytes, as a compact record holds them. Only
     /// claims and completions have them, for the shortcuts in their scripts.
+    ///
+    /// The name of a claim's mark follows them. A database takes that mark in the claim's own
+    /// commit, and any other store ignores it.
     pub(super) fn identity(&self) -> Option<Vec<u8>> {
-        let fingerprint = match self {
-            Self::Claim(claim) => &claim.terms.fingerprint,
-            Self::Write(claim, Write::Complete { .. }) => &claim.fingerprint,
-            Self::Write(..) | Self::Probe(..) => return None,
+        let (fingerprint, mark) = match self {
+            Self::Claim(claim) => (&claim.terms.fingerprint, claim.mark.as_ref()),
+            Self::Write(claim, Write::Complete { .. }) => (&claim.fingerprint, None),
+            Self::Write(..) | Self::Probe(..) | Self::Mark(..) | Self::LookUp(..) => return None,
         };
-        Some([self.owner().bytes().as_slice(), fingerprint.bytes()].concat())
+        let mark = mark.map_or([].as_slice(), |name| name.bytes());
+        Some([self.owner().bytes(), fingerprint.bytes().as_slice(), mark].concat())
     }
 
     /// Returns the length of the labels or the error text that the operation carries.
@@ -122,7 +138,7 @@ impl Operation {
                     error: Some(error), ..
                 },
             ) => error.len(),
-            Self::Write(..) | Self::Probe(..) => 0,
+            Self::Write(..) | Self::Probe(..) | Self::Mark(..) | Self::LookUp(..) => 0,
         }
     }
 
@@ -133,6 +149,8 @@ impl Operation {
             Self::Write(_, Write::Complete { .. }) => &scripts.complete,
             Self::Write(_, Write::Fail { .. }) => &scripts.fail,
             Self::Write(_, Write::Release) | Self::Probe(..) => &scripts.release,
+            Self::Mark(..) => &scripts.mark,
+            Self::LookUp(..) => &scripts.look_up,
         }
     }
 }
@@ -207,6 +225,20 @@ pub(super) fn push_claim_ref(argv: &mut Vec<Cow<'_, [u8]>>, claim: &ClaimRef) {
     argv.extend([decimal(FINGERPRINT_VERSION), decimal(claim.attempt)]);
 }
 
+/// Appends the arguments of `mark.lua`. The bytes come last, where every gateway can carry them.
+fn push_mark(argv: &mut Vec<Cow<'_, [u8]>>, write: &MarkWrite) {
+    let mut bytes = write.mark.encode();
+    let (change, life) = match write.change {
+        MarkChange::Take { life, replaces } => {
+            bytes.extend(replaces.iter().flatten());
+            ("take", life)
+        }
+        MarkChange::Keep { life } => ("keep", life),
+        MarkChange::Remove => ("remove", Duration::ZERO),
+    };
+    argv.extend([text(change), millis(life), Cow::Owned(bytes)]);
+}
+
 /// Makes a command's word of a static text.
 pub(super) const fn text(text: &'static str) -> Cow<'static, [u8]> {
     Cow::Borrowed(text.as_bytes())
@@ -277,7 +309,7 @@ pub fn read_claim(words: &[Value<'_>]) -> Result<ClaimReply, Fault> {
 }
 
 /// Returns the id of the request that ran, or an empty text if the record has none.
-fn request_id(value: Option<&Value<'_>>) -> String {
+pub(super) fn request_id(value: Option<&Value<'_>>) -> String {
     match value {
         Some(Value::Bulk(id)) => identifier(Some(id)),
         Some(_) | None => String::new(),
@@ -356,6 +388,7 @@ mod tests {
                 on_abandoned,
             },
             provenance: Default::default(),
+            mark: None,
         })
     }
 

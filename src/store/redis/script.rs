@@ -51,6 +51,10 @@ pub struct Scripts {
     pub upload: Script,
     /// Reads a part of a response.
     pub download: Script,
+    /// Changes a mark.
+    pub mark: Script,
+    /// Describes the record that a mark names.
+    pub look_up: Script,
 }
 
 /// Assembles a script from the shared parts and its own file. A shortcut answers the usual case
@@ -126,11 +130,25 @@ macro_rules! hash_scripts {
                 "download.lua",
                 "3baee8326702f990fd3e594ba756d6df25bf7701"
             ),
+            mark: Script {
+                source: $join!(
+                    include_str!("scripts/now.lua"),
+                    include_str!("scripts/deadline.lua"),
+                    include_str!("scripts/mark.lua")
+                ),
+                sha1: "81e6fa010f4e9ee982e113d5f1aff95718a7b97d",
+            },
+            look_up: script!(
+                $join,
+                false,
+                "look_up.lua",
+                "63c0eb788fa6dc63af32b6c4711c7ae60570ecb9"
+            ),
         }
     };
 }
 
-// `download` writes no record.
+// The other scripts write no record.
 macro_rules! compact_scripts {
     ($join:ident, $hash:expr) => {
         Scripts {

@@ -79,10 +79,8 @@ impl<H: Host> Worker<H> {
         let refused = link.take_out_of_memory();
 
         // A Redis that has no room for a response may go on accepting the much smaller claims.
-        if refused.completions > 0 && config.enforced_rules().next().is_some() {
-            self.services
-                .host
-                .count(Counter::StoreFull, refused.completions);
+        if refused.writes > 0 && config.enforced_rules().next().is_some() {
+            self.services.host.count(Counter::StoreFull, refused.writes);
         }
 
         for name in refused.claims {

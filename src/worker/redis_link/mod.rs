@@ -106,6 +106,7 @@ impl Link {
             settings.timeout,
         );
         context.queue_time = queue_time;
+        context.may_be_database = settings.service.is_some();
 
         let transport = Self::open_transport::<H>(settings, &context)?;
         if settings.format == RecordFormat::Compact && !matches!(transport, Transport::Gateway(_)) {

@@ -45,6 +45,8 @@ fn on_virtual_time() -> Scripts {
         release,
         upload,
         download,
+        mark,
+        look_up,
     } = SCRIPTS;
     Scripts {
         claim: script(claim),
@@ -54,6 +56,8 @@ fn on_virtual_time() -> Scripts {
         release: script(release),
         upload: script(upload),
         download: script(download),
+        mark: script(mark),
+        look_up: script(look_up),
     }
 }
 
@@ -176,7 +180,12 @@ impl suite::Subject for ManualWorker {
     fn claim(&mut self, claim: &Claim) -> Result<ClaimReply, StoreError> {
         match self.run(Operation::Claim(claim.clone())) {
             Answer::Claim(answer) => answer,
-            answer @ (Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted) => {
+            answer @ (Answer::Write(_)
+            | Answer::NotSent
+            | Answer::UploadInterrupted
+            | Answer::ClaimedWithMark { .. }
+            | Answer::Mark(_)
+            | Answer::LookUp(_)) => {
                 panic!("{answer:?}")
             }
         }
@@ -186,7 +195,11 @@ impl suite::Subject for ManualWorker {
         match self.run(Operation::Write(*hold, write.clone())) {
             Answer::Write(reply) => reply,
             Answer::UploadInterrupted => Err(StoreError::Unavailable),
-            answer @ (Answer::Claim(_) | Answer::NotSent) => panic!("{answer:?}"),
+            answer @ (Answer::Claim(_)
+            | Answer::NotSent
+            | Answer::ClaimedWithMark { .. }
+            | Answer::Mark(_)
+            | Answer::LookUp(_)) => panic!("{answer:?}"),
         }
     }
 

@@ -101,7 +101,7 @@ where
                 let (kind, arguments) = match operation(key, caller) {
                     Operation::Claim(claim) => ("claim", json!(claim)),
                     Operation::Write(hold, write) => ("write", json!([hold, write])),
-                    probe @ Operation::Probe(..) => panic!("{probe:?}"),
+                    other @ (Operation::Probe(..) | Operation::Mark(..) | Operation::LookUp(..)) => panic!("{other:?}"),
                 };
                 // A small table, so that claims of different keys meet in its buckets too.
                 let operation =

@@ -63,6 +63,43 @@ fn explain_names_the_covering_rule_and_why_the_others_do_not_match() {
 }
 
 #[test]
+fn a_marked_request_runs_without_a_record_and_gets_424_for_another_credential() {
+    let scratch = Scratch::new();
+    let file = scratch.put(
+        "plugin.json",
+        r#"{"store": {"shared_data": {}}, "rules": [{"name": "all", "scope": [{"authorization": true}]}]}"#,
+    );
+    let answers = |key: &str| {
+        let headers = [
+            "-H",
+            "authorization: Bearer 1",
+            "-H",
+            &format!("Idempotency-Key: {key}"),
+        ];
+        let told = run(&[
+            &["--json", "explain", &file, "--path", "/pay"],
+            &headers[..],
+        ]
+        .concat())
+        .expect(0, "")
+        .json();
+        told["answers"].as_array().unwrap().clone()
+    };
+
+    let (mut marked, unmarked) = (answers(&testkit::unique_key()), answers("order-42"));
+    let extra = marked
+        .iter()
+        .position(|case| case["record"] == "paid with another credential");
+    let extra = marked.remove(extra.unwrap());
+
+    assert!(
+        extra["answer"].as_str().unwrap().starts_with("424"),
+        "{extra}"
+    );
+    assert_eq!((marked.len(), &marked[0]), (unmarked.len(), &unmarked[0]));
+}
+
+#[test]
 fn a_second_matching_rule_is_shown_with_the_rule_that_precedes_it() {
     let told = explain_with_key(&["--path", "/orders/1", "--authority", "API.example.com:8443"]);
 

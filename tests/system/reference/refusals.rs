@@ -279,7 +279,7 @@ fn reasons() -> String {
     let problems = Reason::ALL
         .into_iter()
         .map(|reason| Problem::Failed { reason })
-        .chain([Problem::Abandoned]);
+        .chain([Problem::Abandoned, Problem::OtherCredential { status: 201 }]);
     let describe = |problem| {
         let body: Value =
             serde_json::from_slice(reply(&problem, &RefusalContext::default()).body()).unwrap();

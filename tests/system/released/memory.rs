@@ -73,6 +73,7 @@ fn claim(table: &mut Table, number: u8, owner: u8) -> ClaimReply {
         key: StoreKey::from_bytes([number; 32]),
         terms,
         provenance: Rc::default(),
+        mark: None,
     };
     table.claim(&claim, NOW).unwrap()
 }

@@ -38,8 +38,10 @@ async fn assert_scope_case(running: &Running, service: &FakeService, case: Scope
         advice,
         unstable_so_far,
     } = case;
-    let (key, request) = new_payment(path);
-    let request = request
+    // A random key would get a mark, which makes the advice on credentials needless.
+    let key = format!("order-{unstable_so_far}-{}", path.len());
+    let request = Request::post(path)
+        .key(&key)
         .header("cookie", "session=s3cret")
         .header("authorization", authorization)
         .header("traceparent", "1");

@@ -4,6 +4,7 @@ mod advice;
 mod callers;
 mod connections;
 mod console;
+mod credentials;
 mod defaults;
 mod earlier;
 mod file;

@@ -7,6 +7,7 @@
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
+use idempotency::request::variant::VARIANT_HEADER;
 use idempotency::response::replay::tombstone_of;
 use idempotency::store::redis::Answer;
 use idempotency::worker::host::StreamId;
@@ -383,7 +384,10 @@ fn the_tombstone_of_a_stored_grpc_response_is_of_version_1_and_keeps_the_status(
     let tombstone = tombstone_of(response_in(&mut store)).unwrap();
     let stored = StoredResponse::decode(&tombstone).unwrap();
     assert_eq!((tombstone[0], stored.body), (1, None));
-    assert_eq!(stored.headers, [(OK.0.as_bytes(), OK.1.as_bytes())]);
+    assert_eq!(
+        stored.headers,
+        [(OK.0.as_bytes(), OK.1.as_bytes()), (VARIANT_HEADER, b"")]
+    );
     // Making a tombstone of a tombstone changes nothing.
     assert_eq!(tombstone_of(&tombstone), Some(tombstone));
 }

@@ -179,6 +179,30 @@ impl Oracle {
             .count()
     }
 
+    /// Checks that a request may run although the other keys are the same request with other
+    /// credentials. Each of them must have been released, or have ended with a 4xx.
+    pub fn check_other_credentials(&self, id: u32, key: u8) -> Verdict {
+        let is_declined =
+            |run: &Run| run.due == Some(Due::Keep) && matches!(run.answer, Some((400..500, _)));
+        let was_declined = |key| {
+            self.runs
+                .values()
+                .any(|run| run.key == key && is_declined(run))
+        };
+        let may_have_paid =
+            |run: &&Run| run.is_executed && run.due != Some(Due::Release) && !was_declined(run.key);
+
+        match self
+            .runs
+            .values()
+            .filter(|run| run.key != key)
+            .find(may_have_paid)
+        {
+            Some(run) => broken(Broken::RanAgain, format!("{id} ran after {run:?}")),
+            None => Ok(()),
+        }
+    }
+
     /// The store granted a claim.
     pub fn claimed(&mut self, id: u32, (key, body): (u8, u8), attempt: u32, at: u64) -> Verdict {
         let Rules {

@@ -9,6 +9,8 @@
 //! The model checker `stateright` tries every [`Action`] in every [`State`], and the oracle checks
 //! the guarantees. A configuration push replaces a worker. Times are in milliseconds.
 
+mod credentials;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,11 +21,12 @@ use std::time::Duration;
 use idempotency::clock::Timestamp;
 use idempotency::config::{self, Config};
 use idempotency::metrics::Gauge;
+use idempotency::response::refusal::OTHER_CREDENTIAL;
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{Write, WriteReply};
 use idempotency::worker::host::StreamId;
 use serde_json::json;
-use simulation::proxy::{Memory, Message, Proxy};
+use simulation::proxy::{Memory, Message, Proxy, Request};
 use simulation::reference::ReferenceStore;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
@@ -167,6 +170,8 @@ struct Search {
     rules: Rules,
     /// The body of each request.
     bodies: Vec<u8>,
+    /// The token of each request, if the scope is a credential. To the oracle, each is another key.
+    tokens: Option<Vec<u8>>,
     /// The upstream's statuses.
     statuses: Vec<u16>,
     budget: Budget,
@@ -183,11 +188,31 @@ fn response(client: u8) -> Vec<u8> {
 }
 
 impl Search {
+    fn key_and_body(&self, client: u8) -> (u8, u8) {
+        let at = usize::from(client);
+        (
+            self.tokens.as_ref().map_or(0, |tokens| tokens[at]),
+            self.bodies[at],
+        )
+    }
+
+    fn request(&self, client: u8) -> Request {
+        let (token, body) = self.key_and_body(client);
+        match self.tokens {
+            Some(_) => crate::marks::payment(&token.to_string()),
+            None => Request::post("k", [body]),
+        }
+    }
+
     fn config(&self) -> Rc<Config> {
         let load = || {
             let policy = |release| if release { "release" } else { "retain" };
+            let scope = match self.tokens {
+                Some(_) => json!({"authorization": true}),
+                None => json!({"header": "x-account-id"}),
+            };
             let rule = json!({
-                "name": "payments", "match": {"methods": ["POST"]}, "scope": [{"header": "x-account-id"}],
+                "name": "payments", "match": {"methods": ["POST"]}, "scope": [scope],
                 "lock_ttl": "60s", "record_ttl": "24h", "failed_ttl": "24h",
                 "on_abandoned": if self.rules.takeover { "takeover" } else { "retain" },
                 "on_unknown": policy(self.rules.release_unknown),
@@ -233,7 +258,7 @@ impl Search {
 
             match told {
                 Told::Request => {
-                    assert_eq!(proxy.post("k", [self.bodies[usize::from(client)]]), STREAM)
+                    assert_eq!(proxy.send(&self.request(client)), STREAM)
                 }
                 Told::Answered(nth, answer) => {
                     proxy.answer(tickets[usize::from(*nth)], answer.clone())
@@ -311,14 +336,17 @@ impl Search {
             );
         }
 
-        // The oracle learns what the client or the upstream has seen. The only key is number 0.
-        let key_and_body = (0, self.bodies[usize::from(id)]);
+        // The oracle learns what the client or the upstream has seen.
+        let key_and_body = self.key_and_body(id);
         let oracle = Arc::make_mut(&mut state.oracle);
         match (phase, &known.response) {
             (Phase::Held, Some(response)) => {
                 client.phase = Phase::Over;
                 let refusal = response.line("x-idempotency-refusal");
                 self.saw(refusal.unwrap_or("a replay"));
+                if String::from_utf8_lossy(&response.body).contains(OTHER_CREDENTIAL) {
+                    self.saw(OTHER_CREDENTIAL);
+                }
                 if refusal.is_none() {
                     return oracle.replayed(
                         key_and_body,
@@ -334,6 +362,7 @@ impl Search {
                     if oracle.executions(0) > 0 {
                         self.saw("the upstream runs again");
                     }
+                    oracle.check_other_credentials(id.into(), key_and_body.0)?;
                     return oracle.forwarded(id.into(), key_and_body, is_protected);
                 }
             }
@@ -342,7 +371,10 @@ impl Search {
                 client.phase = Phase::Over;
                 let is_end = |nth: u8| match &known.operations[usize::from(nth)] {
                     Operation::Write(_, write) => !matches!(write, Write::Renew { .. }),
-                    Operation::Claim(_) | Operation::Probe(..) => false,
+                    Operation::Claim(_)
+                    | Operation::Probe(..)
+                    | Operation::Mark(..)
+                    | Operation::LookUp(..) => false,
                 };
                 if state
                     .ops
@@ -382,7 +414,7 @@ impl Search {
             Timestamp::from_millis(state.now),
         );
 
-        let key_and_body = (0, self.bodies[usize::from(id.0)]);
+        let key_and_body = self.key_and_body(id.0);
         let told = if operation.store_key() == known(log).operations[0].store_key() {
             Arc::make_mut(&mut state.oracle).carried_out(
                 client,
@@ -392,7 +424,7 @@ impl Search {
                 state.now,
             )
         } else {
-            // This is a redirect lookup.
+            // This looks for a redirect, or for the record that a mark names.
             Ok(())
         };
 
@@ -567,7 +599,7 @@ impl Search {
                 Phase::NotStarted => {
                     let at = usize::from(id);
                     let is_next = at == 0
-                        || self.bodies[at - 1] != self.bodies[at]
+                        || self.key_and_body(id - 1) != self.key_and_body(id)
                         || state.clients[at - 1].phase != Phase::NotStarted;
                     may(u8::from(is_next), Action::Start(id));
                 }
@@ -728,6 +760,7 @@ fn search(name: &'static str, on_abandoned: &str, bodies: &[u8], budget: Budget)
         name,
         rules,
         bodies: bodies.to_vec(),
+        tokens: None,
         statuses: vec![200],
         budget,
         mistake: None,

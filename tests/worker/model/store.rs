@@ -5,6 +5,7 @@
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
 use idempotency::record::Reason;
+use idempotency::record::mark::{Mark, MarkChange, MarkWrite};
 use idempotency::store::redis::{Answer, Operation};
 use idempotency::store::{StoreError, Write, WriteReply};
 use simulation::proxy::carry_out;
@@ -29,6 +30,10 @@ pub enum Mistake {
     FingerprintIgnored,
     /// The worker is never notified of a lost reply.
     Silence,
+    /// A request that replaces a mark doesn't compare its owner.
+    AnyMarkReplaced,
+    /// A claim that finds a mark of its own record leaves the earlier owner in it.
+    MarkNotRewritten,
 }
 
 /// Carries an operation out, with the mistake.
@@ -83,6 +88,24 @@ pub fn carry_out_with(
             claim.terms.fingerprint =
                 found.map_or(claim.terms.fingerprint, |(_, fingerprint)| fingerprint);
         }
+        (Some(Mistake::AnyMarkReplaced), Operation::Mark(write, _)) => {
+            let found = stored_mark(store, write, now);
+            if let MarkChange::Take {
+                replaces: replaces @ Some(_),
+                ..
+            } = &mut write.change
+            {
+                *replaces = found.map(|mark| mark.owner);
+            }
+        }
+        (Some(Mistake::MarkNotRewritten), Operation::Mark(write, _)) => {
+            if let MarkChange::Take { .. } = write.change
+                && let Some(found) = stored_mark(store, write, now)
+                && found.record == write.mark.record
+            {
+                write.mark = found;
+            }
+        }
         // `NoVersions` and `Silence` act outside this store.
         _ => {}
     }
@@ -90,10 +113,17 @@ pub fn carry_out_with(
     carry_out(store, &operation, now)
 }
 
+fn stored_mark(store: &ReferenceStore, write: &MarkWrite, now: Timestamp) -> Option<Mark> {
+    Mark::from_entry(store.0.get(&write.entry_key())?, now)
+}
+
 /// Returns the result of an unanswered operation, which may have been applied.
 pub fn unavailable(operation: &Operation) -> Answer {
     match operation {
         Operation::Claim(_) => Answer::Claim(Err(StoreError::Unavailable)),
-        Operation::Write(..) | Operation::Probe(..) => Answer::Write(Err(StoreError::Unavailable)),
+        Operation::Write(..)
+        | Operation::Probe(..)
+        | Operation::Mark(..)
+        | Operation::LookUp(..) => Answer::Write(Err(StoreError::Unavailable)),
     }
 }

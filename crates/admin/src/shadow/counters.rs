@@ -7,8 +7,9 @@ pub const CRASHES_OF_NATIVE: &str = "panics";
 pub const WITHOUT_KEY: &str = "shadow.no_key";
 
 /// Each counts requests that repeat an earlier one, and that would not have reached the service.
-pub const DUPLICATES: [&str; 4] = [
+pub const DUPLICATES: [&str; 5] = [
     "shadow.replayed",
+    "shadow.other_credential",
     "shadow.conflicts",
     "shadow.failed_replies",
     "shadow.not_kept_replies",
@@ -129,8 +130,9 @@ pub const OBJECTIONS: [Counter; 12] = [
         under_enforce: "the scope of these requests, which is the value that identifies the caller, can \
             change between a request and its retry. Once you enforce, a retry with a changed scope counts \
             as a new request, and runs again",
-        advice: "choose a scope that stays the same for each caller, as \
-            docs/deploy/prepare.md#tell-callers-apart describes",
+        advice: "if the scope is a token or a cookie, have clients send a UUID as the key. Otherwise choose \
+            a scope that stays the same for each caller, as docs/deploy/prepare.md#tell-callers-apart \
+            describes",
     },
     Counter {
         name: "bypassed.key_ignored",

@@ -15,18 +15,19 @@ use std::sync::{Arc, Mutex};
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{MIN_BYTES_PER_RECORD, SharedDataConfig, WhenFull};
+use idempotency::record::codec::status_of;
+use idempotency::record::mark::{Mark, MarkDecision, MarkReply, MarkWrite, MarkedRecord};
 use idempotency::record::{ClaimDecision, WriteDecision, decide_claim, decide_write, in_flight};
+use idempotency::request::key::StoreKey;
 use idempotency::response::replay::{bare_tombstone_of, tombstone_of};
 use idempotency::store::embedded::StoreEvents;
 use idempotency::store::transition::{changed, completed};
-use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
+use idempotency::store::{self, Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 
 use self::shards::{StoredRecord, Table, charged_bytes, response_of};
 use self::usage::{Limits, Resource, Shortfall};
 use crate::lock;
 
-/// The number of buckets that each granted claim checks for expired records.
-const BUCKETS_PER_SWEEP: usize = 8;
 /// The maximum attempts to free space per operation.
 const MAX_TRIES: usize = 1_024;
 /// The maximum samples per eviction.
@@ -130,9 +131,7 @@ impl TableStore {
             }
 
             let Some(record) = change(found.cloned()) else {
-                if let Some(bucket) = shard.bucket_of(hash, &key) {
-                    table.remove(&mut shard, bucket);
-                }
+                table.remove_key(&mut shard, hash, &key);
                 return Ok(WriteReply::Applied);
             };
             let Err(shortfall) = table.put(&mut shard, hash, key, record, self.limits) else {
@@ -186,12 +185,7 @@ impl Store for TableStore {
 
             let reply = match decide_claim(found, &claim.terms, now) {
                 ClaimDecision::Take { attempt } => {
-                    // Sweep only if a record may have expired, because each one that is read costs
-                    // a cache miss.
-                    if shard.first_expiry <= now.as_millis().div_ceil(1_000) {
-                        table.sweep(&mut shard, BUCKETS_PER_SWEEP, now);
-                    }
-
+                    table.sweep_if_due(&mut shard, now);
                     let record = in_flight(&claim.terms, attempt, now);
                     if let Err(shortfall) =
                         table.put(&mut shard, hash, claim.key, record, self.limits)
@@ -274,5 +268,51 @@ impl Store for TableStore {
 
     fn take_events(&mut self) -> StoreEvents {
         std::mem::take(&mut self.events)
+    }
+}
+
+impl store::Table for TableStore {
+    fn look_up(&mut self, key: &StoreKey, now: Timestamp) -> Result<MarkedRecord, StoreError> {
+        let hash = self.table.hash(key);
+        let shard = self.table.lock_shard(hash);
+
+        let found = shard.find(hash, key);
+        Ok(MarkedRecord::from_record(
+            found,
+            "",
+            |response| status_of(response),
+            now,
+        ))
+    }
+
+    fn write_mark(&mut self, write: &MarkWrite, now: Timestamp) -> Result<MarkReply, StoreError> {
+        let table = Arc::clone(&self.table);
+        let key = write.entry_key();
+        let hash = table.hash(&key);
+
+        for _ in 0..MAX_TRIES {
+            let mut shard = table.lock_shard(hash);
+            let found = shard.find(hash, &key);
+
+            let life = match write.decide(found.and_then(|entry| Mark::from_entry(entry, now))) {
+                MarkDecision::Write { life } => life,
+                MarkDecision::Delete => {
+                    table.remove_key(&mut shard, hash, &key);
+                    return Ok(MarkReply::Applied);
+                }
+                MarkDecision::Answer(reply) => return Ok(reply),
+            };
+
+            table.sweep_if_due(&mut shard, now);
+            let entry = write.mark.to_entry(Arc::default(), life, now);
+            let Err(shortfall) = table.put(&mut shard, hash, key, entry, self.limits) else {
+                return Ok(MarkReply::Applied);
+            };
+
+            drop(shard);
+            self.make_room(&shortfall, now)?;
+        }
+
+        Err(StoreError::Full)
     }
 }

@@ -22,6 +22,8 @@ use crate::lock;
 
 /// Chosen so that a full shard's hash table is not half empty.
 const RECORDS_PER_SHARD: u32 = 1_600;
+/// The number of buckets that each new entry checks for expired records.
+const BUCKETS_PER_SWEEP: usize = 8;
 /// The buckets per eviction sample.
 const BUCKETS_PER_SAMPLE: usize = 64;
 
@@ -56,7 +58,7 @@ pub struct Shard {
     /// The position at which the next search for removable records begins.
     next: usize,
     /// The second before which no record expires.
-    pub first_expiry: u64,
+    first_expiry: u64,
 }
 
 pub struct Table {
@@ -111,8 +113,16 @@ impl Table {
         lock(self.shard_at((hash >> 24) as usize))
     }
 
+    /// Sweeps a few buckets, but only if a record may have expired, because each one that is read
+    /// costs a cache miss.
+    pub fn sweep_if_due(&self, shard: &mut Shard, now: Timestamp) {
+        if shard.first_expiry <= now.as_millis().div_ceil(1_000) {
+            self.sweep(shard, BUCKETS_PER_SWEEP, now);
+        }
+    }
+
     /// Removes expired records from the next buckets. Returns whether it found any.
-    pub fn sweep(&self, shard: &mut Shard, max_buckets: usize, now: Timestamp) -> bool {
+    fn sweep(&self, shard: &mut Shard, max_buckets: usize, now: Timestamp) -> bool {
         let mut has_swept = false;
         for bucket in shard.next_buckets(max_buckets) {
             if let Some(entry) = shard.entries.get_bucket(bucket)
@@ -237,6 +247,12 @@ impl Table {
         reserved
     }
 
+    pub fn remove_key(&self, shard: &mut Shard, hash: u64, key: &StoreKey) {
+        if let Some(bucket) = shard.bucket_of(hash, key) {
+            self.remove(shard, bucket);
+        }
+    }
+
     pub fn remove(&self, shard: &mut Shard, bucket: usize) {
         let Ok(found) = shard.entries.get_bucket_entry(bucket) else {
             return;
@@ -263,7 +279,7 @@ impl Table {
 }
 
 impl Shard {
-    pub fn bucket_of(&self, hash: u64, key: &StoreKey) -> Option<usize> {
+    fn bucket_of(&self, hash: u64, key: &StoreKey) -> Option<usize> {
         self.entries
             .find_bucket_index(hash, |entry| entry.key == *key.bytes())
     }

@@ -1,14 +1,17 @@
 //! Changes a record. Each change is one script that compares and writes atomically.
 
 use idempotency::config::RecordFormat;
+use idempotency::record::Owner;
+use idempotency::record::mark::MarkWrite;
 use idempotency::store::redis::compact::MAX_NOTE_BYTES;
-use idempotency::store::redis::script::{NOW_LUA, RECORD_LUA};
+use idempotency::store::redis::script::{Call, NOW_LUA, RECORD_LUA};
+use idempotency::store::redis::{Operation, SCRIPTS};
 use redis::Value;
 
 use super::fetch;
 use crate::change::{Applied, Change, Completion, Rejection, Signature};
 use crate::record::{Found, State};
-use crate::session::{Node, describe, is_acl_refusal};
+use crate::session::{Node, Session, describe, is_acl_refusal};
 use crate::time::millis;
 use crate::{Error, ErrorKind};
 
@@ -19,16 +22,14 @@ const RESOLVE: &str = include_str!("../scripts/resolve.lua");
 const COMPACT_RIGHTS: &str =
     "to change a compact record, the user needs the permissions +getrange +strlen +set";
 
-/// Makes `change` with one script, if the record's state allows it and the record is still as it
-/// was `found`. If the call itself fails, the error is marked as unconfirmed.
+/// Makes `change` with one script, if the record is still as it was `found`.
+/// If the call itself fails, the error is marked as unconfirmed.
 pub fn apply(
     node: &mut Node,
     found: &Found,
     change: &Change<'_>,
     signature: Signature<'_>,
 ) -> Result<Applied, Error> {
-    change.check(found)?;
-
     let command = command(found, change, signature)?;
     let is_compact = found.form == RecordFormat::Compact;
     let answer: Value = node.query_raw(&command).map_err(|error| {
@@ -78,6 +79,19 @@ pub fn apply(
         }
     };
     Err(rejection.into_error())
+}
+
+/// Changes a mark with the filter's own script.
+pub fn write_mark(session: &mut Session, key_prefix: &str, write: MarkWrite) -> Result<(), Error> {
+    // Only a worker orders its operations by their owner.
+    let operation = Operation::Mark(write, Owner::from_bytes([0; 16]));
+    let mut command = redis::Cmd::new();
+    for word in operation.argv(key_prefix, &SCRIPTS, Call::Text, 0, u64::MAX) {
+        command.arg(&*word);
+    }
+
+    let node = session.node_of(&operation.key(key_prefix))?;
+    node.query::<Value>(&command).map(drop)
 }
 
 /// The call of the script that makes `change`, if the record is still as it was `found`.

@@ -10,6 +10,7 @@ use self::scan::KeyScan;
 use crate::Error;
 use crate::change::{Applied, Change, Signature};
 use crate::connection::{Load, Records};
+use crate::mark::with_mark;
 use crate::record::Found;
 use crate::scan::{Scan, Selection};
 use crate::session::Session;
@@ -28,7 +29,9 @@ impl Records for Session {
         change: &Change<'_>,
         signature: Signature<'_>,
     ) -> Result<Applied, Error> {
-        change::apply(self.node_of(&found.name)?, found, change, signature)
+        with_mark(self, found, change, change::write_mark, |session| {
+            change::apply(session.node_of(&found.name)?, found, change, signature)
+        })
     }
 
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {

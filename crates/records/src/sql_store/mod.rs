@@ -6,7 +6,7 @@ mod scan;
 
 use std::time::Duration;
 
-use idempotency::record::Owner;
+use idempotency::record::mark::MarkWrite;
 use idempotency::record::row::{Reply, Request, Resolution, Shown};
 use idempotency::store::redis::MAX_RESPONSE_BYTES;
 use idempotency_sql_store::{self as sql, Backend, Key, Location, Wanted, execute, note_forgotten};
@@ -16,6 +16,7 @@ use crate::answer::Answer;
 use crate::change::{Applied, Change, Completion, Rejection, Signature, resolved_life};
 use crate::connection::{Load, Records};
 use crate::kind::Kind;
+use crate::mark::with_mark;
 use crate::record::{Found, State};
 use crate::scan::{Scan, Selection};
 use crate::time::millis;
@@ -47,41 +48,13 @@ impl Database {
             .and_then(|present| resolved_life(&present, answer))
             .ok_or_else(|| Rejection::Gone.into_error())
     }
-}
 
-impl Records for Database {
-    fn read_with_load(&mut self, name: &str) -> Result<(Option<Found>, Option<Load>), Error> {
-        let Some(key) = key_of(name) else {
-            return Ok((None, None));
-        };
-
-        let wanted = Wanted {
-            key: &key,
-            bytes: 0..MAX_RESPONSE_BYTES,
-        };
-        let (mut rows, now) = self.backend.read(&[wanted]).map_err(unavailable)?;
-        let Some(row) = rows.pop().flatten() else {
-            return Ok((None, None));
-        };
-
-        let found = row::interpret(
-            self.kind,
-            name.to_owned(),
-            &row.head,
-            row.expires,
-            Some(row.piece),
-            now,
-        );
-        Ok((found, None))
-    }
-
-    fn apply(
+    fn change_record(
         &mut self,
         found: &Found,
         change: &Change<'_>,
         signature: Signature<'_>,
     ) -> Result<Applied, Error> {
-        change.check(found)?;
         let key = key_of(&found.name).ok_or_else(|| Rejection::Unreadable.into_error())?;
         let shown = shown(found, change).ok_or_else(|| Rejection::Unreadable.into_error())?;
 
@@ -124,6 +97,51 @@ impl Records for Database {
         }
     }
 
+    fn write_mark(&mut self, key_prefix: &str, write: MarkWrite) -> Result<(), Error> {
+        let key = Key::of_mark(key_prefix.as_bytes(), &write.name)
+            .ok_or_else(|| Rejection::Unreadable.into_error())?;
+        execute(&mut *self.backend, key, Request::Mark(write)).map_err(write_error)?;
+        Ok(())
+    }
+}
+
+impl Records for Database {
+    fn read_with_load(&mut self, name: &str) -> Result<(Option<Found>, Option<Load>), Error> {
+        let Some(key) = key_of(name) else {
+            return Ok((None, None));
+        };
+
+        let wanted = Wanted {
+            key: &key,
+            bytes: 0..MAX_RESPONSE_BYTES,
+        };
+        let (mut rows, now) = self.backend.read(&[wanted]).map_err(unavailable)?;
+        let Some(row) = rows.pop().flatten() else {
+            return Ok((None, None));
+        };
+
+        let found = row::interpret(
+            self.kind,
+            name.to_owned(),
+            &row.head,
+            row.expires,
+            Some(row.piece),
+            now,
+        );
+        Ok((found, None))
+    }
+
+    fn apply(
+        &mut self,
+        found: &Found,
+        change: &Change<'_>,
+        signature: Signature<'_>,
+    ) -> Result<Applied, Error> {
+        with_mark(self, found, change, Self::write_mark, |database| {
+            database.change_record(found, change, signature)
+        })
+    }
+
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {
         Ok(vec![Box::new(RowScan::new(*self, selection)?)])
     }
@@ -154,7 +172,7 @@ fn key_of(name: &str) -> Option<Key> {
 fn shown(found: &Found, change: &Change<'_>) -> Option<Shown> {
     Some(Shown {
         state: found.state.stored(),
-        owner: Owner::from_bytes(u128::from_str_radix(&found.owner, 16).ok()?.to_be_bytes()),
+        owner: found.parsed_owner()?,
         attempt: found.attempt.try_into().ok()?,
         any_lease: matches!(change, Change::Forget { force: true }),
     })

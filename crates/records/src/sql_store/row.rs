@@ -26,7 +26,7 @@ pub fn interpret(
     let expires_in = Some(expires.since(now.store));
     let head = match row::Found::from_row(head, expires, now.store) {
         row::Found::Nothing => return None,
-        row::Found::Unreadable => {
+        row::Found::Unreadable | row::Found::Mark { .. } => {
             return Some(Found {
                 store,
                 ..Found::unreadable(

@@ -12,9 +12,11 @@ use std::time::Duration;
 use fastrand::Rng;
 use idempotency::config::OnAbandoned;
 use idempotency::record::codec::ResponseEncoder;
+use idempotency::record::mark::{Mark, MarkChange, MarkWrite};
 use idempotency::record::row::MAX_PIECE_BYTES;
 use idempotency::record::{ClaimTerms, Provenance, Reason};
 use idempotency::request::fingerprint::Fingerprint;
+use idempotency::request::key::MarkName;
 use idempotency::store::redis::Operation;
 use idempotency::store::redis::resp::encode_command;
 use idempotency::store::{Claim, ClaimRef, Write};
@@ -29,7 +31,7 @@ use crate::filter::{FORMS, Filter, Words, arrays, batch, operation_of, scripts, 
 crate::in_each_form![random_commands_get_the_replies_of_redis,];
 
 /// The sequences must reach each of these replies.
-const REPLIES: [(&str, &str); 7] = [
+const REPLIES: [(&str, &str); 9] = [
     (
         "claim",
         "late unreadable claimed in_flight abandoned completed large failed",
@@ -40,6 +42,8 @@ const REPLIES: [(&str, &str); 7] = [
     ("release", "late applied stale"),
     ("upload", "late applied stale tombstone received no_outcome"),
     ("download", "late part changed"),
+    ("mark", "late applied other"),
+    ("look-up", "late gone in_flight abandoned failed completed"),
 ];
 /// The batches of one sequence.
 const STEPS: usize = 60;
@@ -170,7 +174,7 @@ fn any_text(rng: &mut Rng, word: &str) -> String {
     }
 }
 
-/// A random operation on the key: nine of twenty are claims, and five are completions.
+/// A random operation on the key or its mark, which two keys share. Most are claims and completions.
 fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) -> Operation {
     let fingerprint = Fingerprint::from_bytes([if one_in(rng, 8) { 2 } else { 1 }; 32]);
     let attempt = rng.choice([1, 1, 2, u32::MAX]).unwrap();
@@ -181,7 +185,7 @@ fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) ->
     };
     let (lock_ttl, record_ttl) = (LEASE / rng.u32(1..3), LIFE / rng.u32(1..3));
 
-    let write = match rng.u8(..20) {
+    let write = match rng.u8(..26) {
         0..9 => {
             let on_abandoned = if one_in(rng, 3) {
                 OnAbandoned::Retain
@@ -206,6 +210,7 @@ fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) ->
                 key: holder.key,
                 terms,
                 provenance,
+                mark: None,
             });
         }
         9 => return Operation::Probe(holder.key, holder.owner),
@@ -227,7 +232,22 @@ fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) ->
                 error: rng.bool().then(|| "error".into()),
             }
         }
-        _ => Write::Release,
+        18..20 => Write::Release,
+        20..23 => return Operation::LookUp(holder.key, holder.owner),
+        _ => {
+            let life = record_ttl;
+            let other = claim_ref(key, rng.u8(..owners));
+            let replaces = rng.bool().then(|| Mark::new(other.key, &other.owner).owner);
+            let take = MarkChange::Take { life, replaces };
+            let write = MarkWrite {
+                name: MarkName::from_bytes(u128::from(key / 2).to_be_bytes()),
+                mark: Mark::new(holder.key, &holder.owner),
+                change: rng
+                    .choice([take, take, MarkChange::Keep { life }, MarkChange::Remove])
+                    .unwrap(),
+            };
+            return Operation::Mark(write, holder.owner);
+        }
     };
     Operation::Write(holder, write)
 }
@@ -321,7 +341,7 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
 /// `Twins::exchange` compares each reply. `IDEMPOTENCY_SEQUENCES=5000` plays more sequences.
 fn random_commands_get_the_replies_of_redis(database: &Database) {
     let sequences =
-        std::env::var("IDEMPOTENCY_SEQUENCES").map_or(50, |number| number.parse().unwrap());
+        std::env::var("IDEMPOTENCY_SEQUENCES").map_or(65, |number| number.parse().unwrap());
     let (mut twins, responses) = (Twins::new(database), responses());
 
     for seed in 0..sequences {

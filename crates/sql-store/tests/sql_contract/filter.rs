@@ -35,6 +35,7 @@ impl Filter {
         if scripts != SCRIPTS {
             context.send_identity();
         }
+        context.may_be_database = true;
         Self {
             pipeline: Pipeline::default(),
             context,
@@ -114,13 +115,16 @@ pub fn scripts() -> impl Iterator<Item = (&'static str, Script)> {
              release,
              upload,
              download,
+             mark,
+             look_up,
          }| {
             let names = [
-                "claim", "renew", "complete", "fail", "release", "upload", "download",
+                "claim", "renew", "complete", "fail", "release", "upload", "download", "mark",
+                "look-up",
             ];
-            names
-                .into_iter()
-                .zip([claim, renew, complete, fail, release, upload, download])
+            names.into_iter().zip([
+                claim, renew, complete, fail, release, upload, download, mark, look_up,
+            ])
         },
     )
 }

@@ -18,6 +18,7 @@ mod contract;
 mod database;
 mod filter;
 mod forms;
+mod marks;
 mod pinned;
 mod postgres;
 mod sweeps;

@@ -3,6 +3,7 @@
 //! Filters send the store service calls of Redis scripts, even if a database is behind it. Each
 //! line of `src/scripts.txt` has a release, a script's name and its SHA-1 digest.
 
+use idempotency::request::key::MarkName;
 use idempotency_sql_store::{Location, Purpose};
 use idempotency_store_service::Store;
 use testkit::ServiceStream;
@@ -36,7 +37,10 @@ async fn each_digest_has_a_decoder() {
             .replace("OWNER", &owner)
             .replace("PRINT", &fingerprint);
         // Each script gets a new key. Its arguments begin with a nonce and a deadline.
-        let key = format!("idem:{number:064}");
+        let key = match name {
+            "mark" => MarkName::from_bytes([7; 16]).key("idem:"),
+            _ => format!("idem:{number:064}"),
+        };
         let mut words = vec!["EVALSHA", digest, "1", &key, nonce, &never];
         words.extend(arguments.split_whitespace());
 
@@ -69,6 +73,11 @@ fn arguments_and_reply(name: &str, line: &str) -> (&'static str, &'static str) {
             "received",
         ),
         "download" => ("OWNER 100000 0 512", "changed"),
+        "mark" => (
+            "take 60000 a-record-key-of-thirty-two-bytesowner",
+            "applied",
+        ),
+        "look-up" => ("", "gone"),
         "eviction" => ("", "noeviction"),
         "note" => ("60000 PRINT", "noeviction"),
         _ => panic!(

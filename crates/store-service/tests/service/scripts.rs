@@ -25,6 +25,8 @@ fn scripts() -> Vec<(String, String)> {
         release,
         upload,
         download,
+        mark,
+        look_up,
     } = SCRIPTS;
 
     // The script that asks for Redis's eviction policy is taken from the command that carries it.
@@ -34,10 +36,13 @@ fn scripts() -> Vec<(String, String)> {
         String::from_utf8(check.argv(&mut context, Timestamp::default())[1].to_vec()).unwrap();
 
     let names = [
-        "claim", "renew", "complete", "fail", "release", "upload", "download", "eviction",
+        "claim", "renew", "complete", "fail", "release", "upload", "download", "mark", "look-up",
+        "eviction",
     ];
-    let sources = [claim, renew, complete, fail, release, upload, download]
-        .map(|script| script.source.to_owned());
+    let sources = [
+        claim, renew, complete, fail, release, upload, download, mark, look_up,
+    ]
+    .map(|script| script.source.to_owned());
     let mut scripts: Vec<_> = names
         .map(|name| format!("next {name}"))
         .into_iter()

@@ -21,14 +21,18 @@ const RESULT_HEADERS: [&str; 7] = [
     "etag",
     "last-modified",
 ];
-/// Beginnings of the names of headers that belong to one transfer.
-const TRANSFER_HEADERS: [&str; 9] = [
+/// Beginnings of the names of headers that belong to one transfer, or to its receiver alone.
+const TRANSFER_HEADERS: [&str; 13] = [
     "date",
     "connection",
     "keep-alive",
     "transfer-encoding",
     "content-length",
     "set-cookie",
+    "authorization",
+    "access-token",
+    "refresh-token",
+    "x-auth-token",
     "x-envoy-",
     "x-request-id",
     "trace",

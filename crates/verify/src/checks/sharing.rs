@@ -11,7 +11,7 @@ use crate::plan::SharedKey;
 const RANDOM_KEY_REFUSED: &str = "the other caller is refused, and doesn't get the first one's response: the filter \
     takes the same random key with another credential for a retry";
 const ALL_KEYS_REFUSED: &str = "the other caller is refused, and doesn't get the first one's response: the filter \
-    takes any key that another credential has used for a retry (mark_keys: all), so two callers must never \
+    takes the same key with another credential for a retry (mark_keys: all), so two callers must never \
     choose the same key";
 
 fn is_mismatch(response: &Response) -> bool {

@@ -144,6 +144,7 @@ impl Core {
                     key: claim_ref.key,
                     terms,
                     provenance: Default::default(),
+                    mark: None,
                 },
                 self.now,
             )
@@ -253,6 +254,7 @@ fn main() {
                     ClaimReply::InFlight { .. } => {}
                     reply @ (ClaimReply::Claimed { .. }
                     | ClaimReply::Abandoned { .. }
+                    | ClaimReply::OtherCredential(_)
                     | ClaimReply::Failed { .. }) => {
                         eprintln!("core_costs: {operation}: {reply:?}");
                         std::process::exit(1);

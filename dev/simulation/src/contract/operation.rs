@@ -86,6 +86,7 @@ pub fn claim(key_number: u64, owner_number: u64) -> Operation {
         key: key(key_number),
         terms,
         provenance: Default::default(),
+        mark: None,
     })
 }
 

@@ -32,7 +32,8 @@ impl Memory {
     /// Creates the memory of process `number`, with distinct random bytes.
     pub fn for_process(number: u64) -> Self {
         let memory = Self::default();
-        memory.last_random.set(u128::from(number) << 64);
+        // A mark keeps only the first five bytes of an owner, so they must differ too.
+        memory.last_random.set(u128::from(number) << 32);
         memory
     }
 

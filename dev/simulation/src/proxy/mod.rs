@@ -24,7 +24,7 @@ use idempotency::http::headers::HeaderBlock;
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::record::Owner;
 use idempotency::request::key::StoreKey;
-use idempotency::store::Store;
+use idempotency::store::Table;
 use idempotency::store::redis::{self, Operation};
 use idempotency::worker::host::{AnswerSize, CalloutId, Direction, PipeId, StreamId};
 use idempotency::worker::{self, ExchangeId, Ticket, Worker};
@@ -417,7 +417,7 @@ impl Proxy {
     }
 
     /// Carries the next operation out on `store`, and answers it.
-    pub fn answer_from(&mut self, store: &mut impl Store) {
+    pub fn answer_from(&mut self, store: &mut impl Table) {
         let request = self.next_request().expect("an operation waits");
         let answer = carry_out(store, &request.operation, self.memory.now());
         self.answer(request.ticket, answer);
@@ -457,12 +457,20 @@ impl Proxy {
 }
 
 /// Applies an operation to `store`.
-pub fn carry_out(store: &mut impl Store, operation: &Operation, now: Timestamp) -> redis::Answer {
+pub fn carry_out(store: &mut impl Table, operation: &Operation, now: Timestamp) -> redis::Answer {
     match operation {
         Operation::Claim(claim) => redis::Answer::Claim(store.claim(claim, now)),
         Operation::Write(claim_ref, write) => {
             redis::Answer::Write(store.write(claim_ref, write, now))
         }
+        Operation::Mark(write, _) => store.write_mark(write, now).map_or_else(
+            |error| redis::Answer::Write(Err(error)),
+            redis::Answer::Mark,
+        ),
+        Operation::LookUp(key, _) => store.look_up(key, now).map_or_else(
+            |error| redis::Answer::Write(Err(error)),
+            redis::Answer::LookUp,
+        ),
         // These workers have one name for their store, so they probe with new owners only.
         Operation::Probe(..) => redis::Answer::Write(Ok(idempotency::store::WriteReply::Stale)),
     }

@@ -86,6 +86,7 @@ impl Database {
             key: Key::parse(name(&claim_ref(number, 1)).as_bytes()).unwrap(),
             request: complete(b"paid"),
             not_after: Timestamp::from_millis(u64::MAX),
+            mark: None,
         };
         let (jobs, mut backend) = (
             numbers.map(job).collect::<Vec<_>>(),

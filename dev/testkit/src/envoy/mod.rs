@@ -4,6 +4,7 @@ mod admin;
 mod binary;
 mod builder;
 pub mod config;
+pub mod credentials;
 pub mod deployment;
 pub mod execution;
 mod files;

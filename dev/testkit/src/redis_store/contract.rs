@@ -35,9 +35,23 @@ fn on_virtual_time(redis: &RedisServer, scripts: &Scripts) -> Scripts {
         release,
         upload,
         download,
+        mark,
+        look_up,
     } = *scripts;
-    let [claim, renew, complete, fail, release, upload, download] =
-        [claim, renew, complete, fail, release, upload, download].map(virtual_time);
+    let [
+        claim,
+        renew,
+        complete,
+        fail,
+        release,
+        upload,
+        download,
+        mark,
+        look_up,
+    ] = [
+        claim, renew, complete, fail, release, upload, download, mark, look_up,
+    ]
+    .map(virtual_time);
     Scripts {
         claim,
         renew,
@@ -46,6 +60,8 @@ fn on_virtual_time(redis: &RedisServer, scripts: &Scripts) -> Scripts {
         release,
         upload,
         download,
+        mark,
+        look_up,
     }
 }
 

@@ -134,18 +134,20 @@ pub fn only(answers: Vec<(u64, Answer)>, ticket: u64) -> Answer {
 }
 
 pub fn claim_reply(answer: Answer) -> Result<ClaimReply, StoreError> {
-    match answer {
-        Answer::Claim(answer) => answer,
-        answer @ (Answer::Write(_) | Answer::NotSent | Answer::UploadInterrupted) => {
-            panic!("{answer:?}")
-        }
-    }
+    let Answer::Claim(reply) = answer else {
+        panic!("{answer:?}")
+    };
+    reply
 }
 
 pub fn write_reply(answer: Answer) -> Result<WriteReply, StoreError> {
     match answer {
         Answer::Write(reply) => reply,
         Answer::UploadInterrupted => Err(StoreError::Unavailable),
-        answer @ (Answer::Claim(_) | Answer::NotSent) => panic!("{answer:?}"),
+        answer @ (Answer::Claim(_)
+        | Answer::ClaimedWithMark { .. }
+        | Answer::Mark(_)
+        | Answer::LookUp(_)
+        | Answer::NotSent) => panic!("{answer:?}"),
     }
 }

@@ -74,6 +74,7 @@ pub fn claim_for(claim_ref: &ClaimRef, lock_ttl: Duration) -> Operation {
         key,
         terms,
         provenance: Default::default(),
+        mark: None,
     })
 }
 

@@ -27,7 +27,7 @@ use idempotency::request::grpc::is_call;
 use idempotency::request::key::hex;
 use idempotency::request::policy::{Bypass, Coverage, protocol_bypass};
 use idempotency::store::redis::{self, Operation};
-use idempotency::store::{Claim, ClaimReply, StoreError, WriteReply};
+use idempotency::store::{Claim, ClaimReply, FirstRequest, StoreError, WriteReply};
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
 use idempotency_grpc as grpc;
@@ -285,7 +285,14 @@ fn simulate(
     if let Some(store_request) = &store_request
         && let Some(answer) = answer
     {
-        worker.on_store_answer(store_request.ticket, redis::Answer::Claim(answer));
+        let answer = match (&store_request.operation, answer) {
+            (
+                Operation::Claim(Claim { mark: Some(_), .. }),
+                Ok(ClaimReply::Claimed { attempt }),
+            ) => redis::Answer::ClaimedWithMark { attempt },
+            (_, answer) => redis::Answer::Claim(answer),
+        };
+        worker.on_store_answer(store_request.ticket, answer);
         // Reports that no internal redirect led to the record.
         if let Some(store_request) = worker.next_request() {
             worker.on_store_answer(
@@ -297,7 +304,10 @@ fn simulate(
 
     let claim = store_request.and_then(|store_request| match store_request.operation {
         Operation::Claim(claim) => Some(claim),
-        Operation::Write(..) | Operation::Probe(..) => None,
+        Operation::Write(..)
+        | Operation::Probe(..)
+        | Operation::Mark(..)
+        | Operation::LookUp(..) => None,
     });
     Ok((std::mem::take(&mut worker.host().actions), claim))
 }
@@ -388,6 +398,16 @@ fn possible_replies(
         ),
         ("the store gives no answer", Err(StoreError::Unavailable)),
     ];
+    if claim.mark.is_some() {
+        let first = FirstRequest::Ended {
+            status: 201,
+            request: String::new(),
+        };
+        cases.push((
+            "paid with another credential",
+            Ok(ClaimReply::OtherCredential(first)),
+        ));
+    }
     if matches!(config.store, StoreConfig::SharedData(_)) {
         cases.push(("no record, and the table is full", Err(StoreError::Full)));
         cases.push((

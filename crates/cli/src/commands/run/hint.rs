@@ -4,7 +4,9 @@
 use std::net::SocketAddr;
 use std::time::UNIX_EPOCH;
 
-use idempotency::config::{KeyFormat, KeyPart, KeySource, KeySyntax, Rule, Scope, ScopePart};
+use idempotency::config::{
+    KeyFormat, KeyPart, KeySource, KeySyntax, MarkKeys, Rule, Scope, ScopePart,
+};
 use serde_json::{Value, json};
 
 /// The parts of a request that carry its key and its caller.
@@ -114,7 +116,7 @@ impl Sample {
     /// Puts an example key into each part of this source, and adds the headers for the scope.
     /// Returns `None` if a client can't fill a part.
     fn new(rule: &Rule, KeySource(parts): &KeySource) -> Option<Self> {
-        let key = example_key(rule.key.format);
+        let key = example_key(rule);
         let quote = if rule.key.syntax == KeySyntax::Strict {
             "\""
         } else {
@@ -185,10 +187,11 @@ fn path(rule: &Rule) -> &str {
     rule.matcher.path.beginning().trim_start_matches('/')
 }
 
-fn example_key(format: KeyFormat) -> String {
-    match format {
-        KeyFormat::Any => "order-1".to_owned(),
-        KeyFormat::Uuid => "8e03978e-40d5-43e8-bc93-6894a57f9324".to_owned(),
+/// Where only random keys are marked, the example is one.
+fn example_key(rule: &Rule) -> String {
+    match rule.key.format {
+        KeyFormat::Any if rule.mark_keys != MarkKeys::Random => "order-1".to_owned(),
+        KeyFormat::Any | KeyFormat::Uuid => "8e03978e-40d5-43e8-bc93-6894a57f9324".to_owned(),
         KeyFormat::Uuid7 => {
             let millis = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
             format!(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use envoy_config::scope_parts;
 use idempotency::config::{
-    FingerprintSpec, KeyFormat, KeyPart, KeySyntax, Mode, OnAbandoned, Rule, ScopePart,
+    FingerprintSpec, KeyFormat, KeyPart, KeySyntax, MarkKeys, Mode, OnAbandoned, Rule, ScopePart,
     Unprotectable,
 };
 
@@ -38,6 +38,10 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     // With another store key a retry finds no record, so its fingerprint doesn't matter.
     if changes.is_empty() {
         changes.extend(fingerprint_change(old, new));
+        changes.extend(mark_change(old, new));
+    }
+    if changes.is_empty() {
+        changes.extend(renamed_marks(old, new));
     }
     changes.extend(limit_changes(old, new));
     changes.extend(key::second_key(old, new));
@@ -77,6 +81,43 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     }
 
     changes
+}
+
+/// Reports that fewer keys are marked, so that a retry no longer finds the mark of its request.
+fn mark_change(old: &Rule, new: &Rule) -> Option<Change> {
+    let earlier_value = match (old.mark_keys, new.mark_keys) {
+        (MarkKeys::All, MarkKeys::Random | MarkKeys::None) => "all",
+        (MarkKeys::Random, MarkKeys::None) => "random",
+        _ => return None,
+    };
+
+    Some(Change::possible(
+        Kind::Policy,
+        "mark_keys",
+        format!(
+            "rule {}: it marks fewer keys, so a retry with a new credential can run again instead of getting 424",
+            old.name
+        ),
+        format!("set mark_keys: {earlier_value} in rule {}", new.name),
+    ))
+}
+
+/// Reports a new fingerprint where keys are marked. `fingerprint.previous` finds a record, but no
+/// mark.
+fn renamed_marks(old: &Rule, new: &Rule) -> Option<Change> {
+    let is_renamed = old.mark_keys != MarkKeys::None && old.fingerprint != new.fingerprint;
+
+    is_renamed.then(|| {
+        Change::possible(
+            Kind::Policy,
+            "fingerprint",
+            format!(
+                "rule {}: its requests get another fingerprint, so the retry of an earlier request runs again if it has a new credential",
+                old.name
+            ),
+            "change the fingerprint during planned downtime (docs/operate/upgrade.md#planned-downtime)".to_owned(),
+        )
+    })
 }
 
 /// What happens to a request of this rule that runs inline, and to its retry.

@@ -361,7 +361,31 @@ fn release_cases() -> Vec<Case> {
     }
 
     cases.extend(status_cases());
+    cases.extend(mark_cases());
     cases
+}
+
+/// The changes after which a retry with a new credential finds no mark.
+fn mark_cases() -> Vec<Case> {
+    const POLICY: &str = "warning changed-policy";
+    let scope = json!([{ "authorization": true }]);
+    let marking = |keys| json!({ "scope": scope, "mark_keys": keys });
+    let refitted = |keys| json!({ "scope": scope, "mark_keys": keys, "fingerprint": { "headers": ["x-env"], "previous": [{}] } });
+
+    let table = [
+        (marking("random"), marking("none"), POLICY),
+        (marking("all"), marking("random"), POLICY),
+        (marking("random"), marking("all"), ""),
+        (json!({}), json!({ "mark_keys": "none" }), ""),
+        (marking("random"), refitted("random"), POLICY),
+        (marking("none"), refitted("none"), ""),
+    ];
+    let case = |(old, new, expected): (_, _, &str)| Case {
+        old: with_rule(&old),
+        new: with_rule(&new),
+        expected: expected.to_owned(),
+    };
+    table.into_iter().map(case).collect()
 }
 
 /// The changes of the lists of statuses.

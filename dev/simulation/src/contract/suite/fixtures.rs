@@ -89,6 +89,7 @@ impl Caller {
                 key,
                 terms,
                 provenance: Default::default(),
+                mark: None,
             })
             .expect("the store answers")
     }

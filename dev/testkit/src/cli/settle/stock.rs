@@ -102,6 +102,7 @@ impl Record {
             key: claim_ref.key,
             terms,
             provenance: provenance.into(),
+            mark: None,
         };
         redis.claim(&Operation::Claim(claim)).unwrap();
         // Only the filter's link adds the labels to a claim.
