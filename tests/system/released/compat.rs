@@ -18,6 +18,7 @@ mod guard;
 mod hop;
 mod meaning;
 mod outages;
+mod rolling;
 mod sidecar;
 mod swap;
 mod upgrade;

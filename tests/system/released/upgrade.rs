@@ -192,7 +192,7 @@ async fn a_failure_stays_blocked_as_long_as_a_response_is_kept() {
 }
 
 /// A build's command, which keeps all its files in `folder`.
-fn command_in(folder: &Path, build: Build, line: &str) -> Command {
+pub fn command_in(folder: &Path, build: Build, line: &str) -> Command {
     let mut command = prepared(build, folder, line);
     command
         .env("ENVOY_PATH", envoy::binary())
@@ -210,6 +210,12 @@ fn required_flags(service: &FakeService) -> String {
 }
 
 async fn start_run(folder: &Path, build: Build, flags: &str) -> Proxy {
+    let (process, addr) = listening_run(folder, build, flags).await;
+    Proxy::Run(process, addr)
+}
+
+/// Starts a build's `run`, and returns it with the address of its Envoy.
+pub async fn listening_run(folder: &Path, build: Build, flags: &str) -> (Process, SocketAddr) {
     let line = format!("run --json {flags}");
     let process = Process::start(command_in(folder, build, &line), folder.join(unique_key()));
 
@@ -218,7 +224,7 @@ async fn start_run(folder: &Path, build: Build, flags: &str) -> Proxy {
     })
     .await;
     let addr = listening["url"].as_str().unwrap()["http://".len()..].parse();
-    Proxy::Run(process, addr.unwrap())
+    (process, addr.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
