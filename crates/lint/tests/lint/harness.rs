@@ -79,10 +79,7 @@ impl Check {
     }
 
     fn run_with(self, print: fn(&Validation) -> String) -> Checked {
-        // The shipped files name their xDS files from there. All tests share the directory, so none
-        // may change it.
-        static ENTER_ROOT: Once = Once::new();
-        ENTER_ROOT.call_once(|| std::env::set_current_dir(project("")).unwrap());
+        enter_project_root();
         let (code, out) = match validate(&self.options) {
             Ok(validation) => (i32::from(!validation.has_passed()), print(&validation)),
             Err(error) => (2, format!("{error}\n")),
@@ -119,4 +116,11 @@ impl Checked {
         );
         self
     }
+}
+
+/// The shipped files name their xDS files from there. All tests share the directory, so none may
+/// change it.
+pub fn enter_project_root() {
+    static ENTER_ROOT: Once = Once::new();
+    ENTER_ROOT.call_once(|| std::env::set_current_dir(project("")).unwrap());
 }

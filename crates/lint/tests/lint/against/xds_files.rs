@@ -10,7 +10,7 @@ use testkit::files::{project, read};
 
 use super::summary;
 use crate::Scratch;
-use crate::harness::Check;
+use crate::harness::{Check, enter_project_root};
 
 const BOOTSTRAP: &str = "envoy/ecds.yaml";
 const FILTER: &str = "envoy/ecds/idempotency.yaml";
@@ -93,6 +93,7 @@ fn generated(output: &Path, filter: &str) -> File {
 
 /// The comparison of `envoy-snippet` and `protect`.
 fn compare_generated(new: File, old: PathBuf) -> Vec<Code> {
+    enter_project_root();
     let found = compare_file(new, &[old], &[], ChangeComments::Apply, &mut |_, _| None).unwrap();
     let mut codes: Vec<_> = found.findings.iter().map(|finding| finding.code).collect();
     codes.dedup();
