@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use testkit::{Client, H1, H2, Protocol, Request, Response, all_at_once};
+use testkit::{Client, H1, H2, Protocol, Request, Response, all_at_once, unique_key};
 
 pub use self::content::Content;
 pub use self::meter::{Meter, Sample, Server, Shot, percentile};
@@ -65,6 +65,8 @@ impl Length {
 pub enum Keys {
     /// A new key per request.
     New,
+    /// A new UUID per request.
+    Random,
     /// A fixed set of 64 already executed keys.
     Executed,
     /// No key.
@@ -287,6 +289,7 @@ impl<'a> Load<'a> {
             match keys {
                 _ if request.method == "GET" => request,
                 Keys::New => request.key(format!("new-{number:024}")),
+                Keys::Random => request.key(unique_key()),
                 Keys::Absent => request.header("x-order", format!("new-{number:024}")),
                 Keys::Executed => request.key(format!(
                     "executed-{body}-{}",

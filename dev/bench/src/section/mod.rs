@@ -31,6 +31,7 @@ type Measure = fn(&Bench) -> Fallible<Value>;
 pub const ON_REQUEST: &[(&str, Measure)] = &[
     ("capacity", capacity::measure),
     ("instructions", run::instructions::measure),
+    ("marks", run::marks::measure),
     ("training", training::measure),
 ];
 

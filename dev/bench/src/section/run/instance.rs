@@ -7,11 +7,13 @@ use std::process::Command;
 use serde_json::{Value, json};
 use testkit::process::cpu_time;
 use testkit::scratch::Scratch;
-use testkit::{PATIENCE, Port, Process, wait_until};
+use testkit::{PATIENCE, Port, Process, unique_key, wait_until};
 
 use super::spent::{ENGINE_THREAD, SERVICE_THREAD, Spent, children, thread_time, with_children};
 use crate::load::{Content, Counter, Expected, Keys, Subject};
 use crate::{Bench, Fallible, records, upstream};
+
+pub const EMBEDDED_STORE: [&str; 2] = ["--store", "embedded"];
 
 pub struct Instance {
     pub subject: Subject,
@@ -24,7 +26,9 @@ pub struct Instance {
 pub enum Rule {
     /// That of `--scope`.
     Default,
-    /// The same with these settings, from a file.
+    /// That of `--scope authorization`.
+    Token,
+    /// The default with these settings, from a file.
     With(Value),
 }
 
@@ -54,6 +58,7 @@ impl Instance {
         command.args(["run", "--upstream", &format!("http://{}", bench.upstream)]);
         match rule {
             Rule::Default => command.args(["--scope", "header:x-account-id"]),
+            Rule::Token => command.args(["--scope", "authorization"]),
             Rule::With(settings) => {
                 let defaults = json!({
                     "scope": [{"header": "x-account-id"}], "execution": "detached", "in_flight": "wait", "wait_timeout": "30s",
@@ -89,7 +94,10 @@ impl Instance {
             keys: Keys::New,
             expected: Expected::Executions,
             counter: Counter::Upstream,
-            headers: String::new(),
+            headers: match rule {
+                Rule::Token => format!("authorization: Bearer {}\r\n", unique_key()),
+                Rule::Default | Rule::With(_) => String::new(),
+            },
             content: Content::Text,
             replay_mark: Some("idempotent-replayed"),
             processes: [process.pid()]

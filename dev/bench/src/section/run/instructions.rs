@@ -9,8 +9,8 @@ use testkit::RedisServer;
 
 use super::counted::Callgrind;
 use super::inserted::ShopEnvoy;
-use super::instance::{Instance, Rule};
-use super::release::{embedded_store, uncovered};
+use super::instance::{EMBEDDED_STORE, Instance, Rule};
+use super::release::uncovered;
 use crate::load::{Content, Subject};
 use crate::turns::round;
 use crate::{Bench, Fallible, new_command, text};
@@ -47,6 +47,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     for (name, rule) in [
         ("run_defaults", Rule::Default),
         ("run_same_rule", Rule::With(json!({}))),
+        ("run_token_unmarked", Rule::Token),
     ] {
         compare(&|command| under_run(bench, command, name, &rule))?;
     }
@@ -73,8 +74,7 @@ fn under_run(bench: &Bench, binary: &Path, name: &str, rule: &Rule) -> Fallible<
     let callgrind = Callgrind::new()?;
     let mut command = Command::new(binary);
     command.env("ENVOY_PATH", callgrind.envoy());
-    let store = embedded_store(binary);
-    let instance = Instance::start_command(bench, name, command, rule, store, None)?;
+    let instance = Instance::start_command(bench, name, command, rule, &EMBEDDED_STORE, None)?;
 
     let payments = Subject {
         processes: instance.envoy(),

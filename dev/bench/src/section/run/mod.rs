@@ -7,6 +7,7 @@ mod database;
 mod inserted;
 mod instance;
 pub mod instructions;
+pub mod marks;
 pub mod release;
 mod served;
 mod spent;

@@ -2,15 +2,13 @@
 //! also that of another build, and of both under `run`.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::{Value, json};
 use testkit::RedisServer;
 use testkit::envoy::binary;
-use testkit::process::run;
 
 use super::inserted::ShopEnvoy;
-use super::instance::{Instance, Rule};
+use super::instance::{EMBEDDED_STORE, Instance, Rule};
 use crate::load::{Keys, Setting, Subject};
 use crate::turns::take_turns;
 use crate::{Bench, Fallible, new_command, text};
@@ -85,14 +83,7 @@ fn after_into(bench: &Bench, old: Option<&Path>, new: &Path) -> Fallible<Value> 
 
 fn under_run(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
     let start = |name, command| {
-        Instance::start(
-            bench,
-            name,
-            command,
-            &Rule::Default,
-            embedded_store(command),
-            None,
-        )
+        Instance::start(bench, name, command, &Rule::Default, &EMBEDDED_STORE, None)
     };
     let instances = [start("old", old)?, start("new", new)?];
     // The command's own time doesn't count, because `make compat` builds a release without
@@ -116,16 +107,6 @@ fn under_run(bench: &Bench, old: &Path, new: &Path) -> Fallible<Value> {
 
     instances.into_iter().for_each(Instance::stop);
     Ok(json!({ "payments": paid, "after_payments": after }))
-}
-
-/// The flags that give `command` the embedded store. It is the default of 0.11.0, which would take
-/// `embedded` for the name of an SQLite file.
-pub(super) fn embedded_store(command: &Path) -> &'static [&'static str] {
-    if run(Command::new(command).arg("--version")).contains(" 0.11.") {
-        &[]
-    } else {
-        &["--store", "embedded"]
-    }
 }
 
 /// Requests without a key to the proxy of `payments`.
