@@ -61,21 +61,22 @@ async fn assert_the_session_is_the_caller(
     alice: &Session,
     bob: &Session,
 ) {
-    let key = unique_key();
+    // With a random key, Bob's request would count as Alice's retry after a new login.
+    let key = "order-42";
 
-    let first = alice.check_out(app, &key, "theme=light").await;
+    let first = alice.check_out(app, key, "theme=light").await;
     assert_eq!(first.json()["user"], "alice");
 
     // Another cookie beside the session's doesn't make another caller.
     assert_eq!(
-        alice.check_out(app, &key, "theme=dark").await.text,
+        alice.check_out(app, key, "theme=dark").await.text,
         first.text
     );
     assert_eq!(django.runs("payments").await, 1);
 
     // Bob's session is another caller, for whom the same key is new.
     assert_eq!(
-        bob.check_out(app, &key, "theme=light").await.json()["user"],
+        bob.check_out(app, key, "theme=light").await.json()["user"],
         "bob"
     );
     assert_eq!(django.runs("payments").await, 2);
