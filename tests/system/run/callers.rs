@@ -350,9 +350,11 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
         &["--scope", "cookie:koa:sess", "--max-body", "3MiB"],
     )
     .await;
-    running.wait_output("a replay outlives a logout").await;
+    running.wait_output("if its key is not random").await;
 
-    let (key, payment) = new_payment("/pay");
+    // With a random key, another session's request would count as a retry.
+    let key = "order-42";
+    let payment = Request::post("/pay").key(key);
     // Sends the payment with these `Cookie` lines, and a body of just the size of `--max-body`.
     let ask = async |protocol, lines: &[&str]| {
         let request = lines
@@ -379,7 +381,7 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
             );
         }
     }
-    assert_eq!(service.executions_of(&key), 1);
+    assert_eq!(service.executions_of(key), 1);
 
     // Another session is another caller.
     assert!(ask(Protocol::Http1, &["koa:sess=other"]).await.ran());

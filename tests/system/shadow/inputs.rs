@@ -180,6 +180,9 @@ fn the_report_shows_duplicates_requests_without_a_key_and_uptime() {
     assert_eq!(report["without_key"], 20);
     assert_eq!(report["uptime_seconds"], 42);
 
+    let with_marks = metrics.clone() + "idempotency_shadow_other_credential 4\n";
+    assert_eq!(shadow(&with_marks).json()["proxies"][0]["duplicates"], 17);
+
     as_text(&metrics)
         .expect(0, "time observed: 42")
         .expect(0, "would have stopped: 13.")

@@ -6,10 +6,13 @@ pub const CLAIMED: &str = "shadow.executed";
 pub const CRASHES_OF_NATIVE: &str = "panics";
 pub const WITHOUT_KEY: &str = "shadow.no_key";
 
+/// Further duplicates, which only a rule with a credential scope has. A list of metrics may leave
+/// this counter out.
+pub const OTHER_CREDENTIAL: &str = "shadow.other_credential";
+
 /// Each counts requests that repeat an earlier one, and that would not have reached the service.
-pub const DUPLICATES: [&str; 5] = [
+pub const DUPLICATES: [&str; 4] = [
     "shadow.replayed",
-    "shadow.other_credential",
     "shadow.conflicts",
     "shadow.failed_replies",
     "shadow.not_kept_replies",

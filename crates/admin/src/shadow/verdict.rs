@@ -4,7 +4,9 @@ use serde::Serialize;
 
 use super::accepted::Accepted;
 use super::capacity::Capacity;
-use super::counters::{CAPACITY, CLAIMED, CRASHES, Counter, DUPLICATES, OBJECTIONS, WITHOUT_KEY};
+use super::counters::{
+    CAPACITY, CLAIMED, CRASHES, Counter, DUPLICATES, OBJECTIONS, OTHER_CREDENTIAL, WITHOUT_KEY,
+};
 use super::metrics::Metrics;
 use super::source::Source;
 
@@ -101,7 +103,8 @@ impl Report {
     }
 
     fn read_numbers(&mut self, metrics: &Metrics, capacities: &[Capacity]) {
-        self.duplicates = DUPLICATES.iter().try_fold(0, |sum: u64, name| {
+        let marked = metrics.get(OTHER_CREDENTIAL).unwrap_or(0);
+        self.duplicates = DUPLICATES.iter().try_fold(marked, |sum: u64, name| {
             Some(sum.saturating_add(metrics.get(name)?))
         });
         self.without_key = metrics.get(WITHOUT_KEY);
