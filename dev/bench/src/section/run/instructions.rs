@@ -32,7 +32,15 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
 
     let mut result = json!({});
     println!("  {:<24}{:>10}{:>10}{:>8}", "", "old", "new", "times");
-    let mut compare = |count: &dyn Fn(&Path) -> Fallible<Counts>| -> Fallible<()> {
+    let wanted = text("SUBJECTS");
+    let mut compare = |setup: &str, count: &dyn Fn(&Path) -> Fallible<Counts>| -> Fallible<()> {
+        if wanted
+            .as_ref()
+            .is_some_and(|names| !names.split(',').any(|name| name == setup))
+        {
+            return Ok(());
+        }
+
         for ((name, old), (_, new)) in count(&old)?.into_iter().zip(count(&new)?) {
             let times = round(new / old, 3);
             println!("  {name:<24}{old:>10.0}{new:>10.0}{times:>8.3}");
@@ -42,14 +50,14 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     };
 
     for execution in ["inline", "detached"] {
-        compare(&|command| after_into(bench, command, execution))?;
+        compare(execution, &|command| after_into(bench, command, execution))?;
     }
     for (name, rule) in [
         ("run_defaults", Rule::Default),
         ("run_same_rule", Rule::With(json!({}))),
         ("run_token_unmarked", Rule::Token),
     ] {
-        compare(&|command| under_run(bench, command, name, &rule))?;
+        compare(name, &|command| under_run(bench, command, name, &rule))?;
     }
     Ok(result)
 }
