@@ -45,7 +45,13 @@ impl Store {
                     .find_map(|line| line.strip_prefix("used_memory:"));
                 Ok(used.ok_or("Redis reports no used_memory")?.trim().parse()?)
             }
-            Self::Sql(database) => Ok(database.weigh()?.1),
+            Self::Sql(database) => {
+                // The room of dead rows depends on when PostgreSQL last happened to vacuum.
+                if let Database::Postgres(server) = database {
+                    server.sql("VACUUM FULL idempotency_v1.records");
+                }
+                Ok(database.weigh()?.1)
+            }
         }
     }
 }
