@@ -152,10 +152,12 @@ impl RunSetup {
         serving::stop(&mut run.process, "run", &mut Facts::new()).await;
     }
 
-    /// Moves a recorded note to the present, and gives it this setup's upstream and file.
-    fn adopt(&self, note: &str) -> String {
+    /// Moves a recorded note to the present, and gives it this setup's upstream and file. The note
+    /// must have so many `configurations`.
+    fn adopt(&self, note: &str, configurations: usize) -> String {
         let mut note: Value = serde_json::from_str(note).unwrap();
         let entries = note["entries"].as_array_mut().unwrap();
+        assert_eq!(entries.len(), configurations);
 
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis();
         let written = u64::try_from(now).unwrap() - NOTE_AGE_MS;
@@ -273,7 +275,7 @@ async fn the_released_note_in_redis_refuses_a_changed_scope() {
             dump::restore(&redis, &legacy, None).await;
 
             let setup = RunSetup::new().await;
-            let note = setup.adopt(&redis.ask(&["HGET", NOTE_KEY, "note"]).await);
+            let note = setup.adopt(&redis.ask(&["HGET", NOTE_KEY, "note"]).await, RULES.len());
             redis.ask(&["HSET", NOTE_KEY, "note", &note]).await;
 
             let store = format!("redis://{}", redis.addr());
@@ -324,7 +326,7 @@ async fn the_released_acceptance_in_redis_admits_its_scope_and_refuses_the_way_b
         dump::restore(&redis, &legacy, None).await;
 
         let recorded = RunSetup::new().await;
-        let note = recorded.adopt(&redis.ask(&["HGET", NOTE_KEY, "note"]).await);
+        let note = recorded.adopt(&redis.ask(&["HGET", NOTE_KEY, "note"]).await, 1);
         // A start from the note's own file would write the acceptance again.
         let (other_host, upstream) = (RunSetup::new().await, &recorded.service);
 
@@ -385,7 +387,7 @@ mod postgres {
         let recorded = server.sql(
             "SELECT convert_from(response, 'UTF8') FROM idempotency_v1.records WHERE key = 'run-configurations'",
         );
-        let digits = hex::encode(setup.adopt(&recorded));
+        let digits = hex::encode(setup.adopt(&recorded, RULES.len()));
         server.sql(&format!(
             "UPDATE idempotency_v1.records SET response = decode('{digits}', 'hex') WHERE key = 'run-configurations'"
         ));
