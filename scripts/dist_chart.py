@@ -17,6 +17,4 @@ def packaged_chart(folder: pathlib.Path, digests: Mapping[str, str]) -> bytes:
         if count != 1:
             sys.exit(f"dist: the chart's values.yaml has no empty {section}.digest")
     files["values.yaml"] = values.encode()
-    # A user can replace the values, so the chart recognizes its own module by this.
-    files["Chart.yaml"] += f"annotations:\n  envoy-idempotency/module-digest: {digests['module']}\n".encode()
     return gzipped(tar_of({f"{folder.name}/{name}": data for name, data in files.items()}))

@@ -32,9 +32,5 @@ pub const GUARDED_MARK: [&str; 5] = [
     GUARDED,
 ];
 
-/// The field in the metadata of a route or a node without which the module of 0.11.0
-/// doesn't limit the router.
-pub const SINGLE_ATTEMPT: &str = "single_attempt";
-
 /// The router takes this header over the number of retries in any policy, and removes it.
 pub const MAX_RETRIES_HEADER: &str = "x-envoy-max-retries";

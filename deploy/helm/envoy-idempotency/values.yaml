@@ -172,7 +172,7 @@ istio:
   # The filter's priority among the plugins. The body reader has the next higher one.
   priority: 10
   # istio-gateway and istio-waypoint with `grpc: protect`: true once the routes of those calls retry only on connect-failure and
-  # refused-stream. Istio's default sends a call again that may have run. Not needed with `detached` or the chart's own module.
+  # refused-stream. Istio's default sends a call again that may have run. Needed only with `trust_route_retries`.
   hasSafeRetries: false
   # istio-gateway with `detached`: true if the gateway traces, so that a detached request stays in its trace.
   # It works with Zipkin and, untested, OpenTelemetry. With `filter.log_fields` and Istio 1.29, a Telemetry can add the

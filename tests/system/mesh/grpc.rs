@@ -132,8 +132,8 @@ fn envoy_gateway_may_do_without_lua_if_the_warning_is_allowed() {
 #[test]
 fn values_that_would_break_calls_or_run_them_twice_are_refused() {
     // Each row has a target, values, and the advice in the refusal. `values` sets `hasSafeRetries`,
-    // so the first two rows must turn it off. The chart's own module would stop those retries.
-    let unsafe_retries = json!({"istio": {"hasSafeRetries": false}, "module": {"tag": "0.10.0"}});
+    // so the first two rows must turn it off. The module stops the retries that it doesn't trust.
+    let unsafe_retries = json!({"istio": {"hasSafeRetries": false}, "filter": {"defaults": {"trust_route_retries": true}}});
     #[rustfmt::skip]
     let rows = [
         ("istio-gateway", unsafe_retries.clone(), "set `istio.hasSafeRetries`"),

@@ -131,7 +131,7 @@ async fn a_rewrite_into_a_covered_path_is_refused_until_a_rule_covers_it() {
     assert_protects(&folder, "/api/payments").await;
 }
 
-/// 0.11.0's manual told users to copy the default list, so their last output has the finding.
+/// An output can't show whether its list of statuses was chosen, or copied from a manual.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_that_releases_a_slow_503_is_refused_although_the_last_output_had_it() {
     let redis = Redis::start().await;

@@ -26,7 +26,7 @@ const DIGEST_DIGITS: usize = 16;
 pub struct Notes {
     /// The name of the file of settings, without its folder.
     pub source: String,
-    /// That folder, as seen from the output's. `None` in a file of 0.10.0 or earlier.
+    /// That folder, as seen from the output's. `None` if either folder was missing.
     source_folder: Option<String>,
     pub store: StoreSettings,
     /// The codes of the findings that the store had when `protect` last asked it. `None` if the file

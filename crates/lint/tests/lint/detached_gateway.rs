@@ -11,16 +11,9 @@ use testkit::merge::parse_yaml;
 use crate::read;
 use crate::unprotected::INGRESS;
 
-/// The metadata for the retry guard, as it appears in the resources' text.
-pub const MARK: &str = r#""single_attempt":"true""#;
-
 /// The plugins and the `EnvoyFilter` of Istio's gateway, with an execution listener for each table.
 pub fn istio(tables: &[&str]) -> String {
-    let mut patches = vec![json!({
-        "applyTo": "HTTP_ROUTE",
-        "match": { "context": "GATEWAY" },
-        "patch": { "operation": "MERGE", "value": { "metadata": { "filter_metadata": mark() } } },
-    })];
+    let mut patches = Vec::new();
     for (number, table) in tables.iter().enumerate() {
         for (kind, value) in [
             ("CLUSTER", cluster(number)),
@@ -53,7 +46,6 @@ pub fn envoy_gateway(tables: &[&str]) -> String {
         .collect();
     let clusters: Vec<_> = (0..tables.len()).map(cluster).collect();
     let bootstrap = json!({
-        "node": { "metadata": mark() },
         "bootstrap_extensions": example()["bootstrap_extensions"],
         "static_resources": { "listeners": listeners, "clusters": clusters },
     });
@@ -65,10 +57,6 @@ pub fn envoy_gateway(tables: &[&str]) -> String {
     );
     let spec = format!("bootstrap:\n  type: Merge\n  value: |\n    {bootstrap}");
     extension + &buffer() + &resource("EnvoyProxy", "e", &spec)
-}
-
-fn mark() -> Value {
-    json!({ "idempotency_retry_guard": { "single_attempt": "true" } })
 }
 
 fn example() -> Value {

@@ -2,11 +2,11 @@
 //! request.
 //!
 //! The gateway detaches `/pay`, with an execution listener for each route table. Its retries are
-//! safe if each of these has the retry guard, and the metadata `MARK` is set.
+//! safe if each of these has the retry guard.
 
 use testkit::manifests::{edit, resource};
 
-use crate::detached_gateway::{MARK, envoy_gateway, istio};
+use crate::detached_gateway::{envoy_gateway, istio};
 use crate::harness::Cases;
 use crate::unprotected::{self, ON_GATEWAY, ON_ROUTE, route};
 
@@ -42,36 +42,20 @@ fn with_edited_guard(files: &str) -> String {
 }
 
 #[test]
-fn safe_retries_on_istio_need_the_guard_in_every_listener_and_the_mark_on_every_route() {
+fn safe_retries_on_istio_need_the_guard_in_every_listener() {
     let gateway = istio(TABLES);
     let retrying = virtual_service(UNSAFE);
     let mut cases = Cases::default();
 
     cases.add(gateway.clone() + &retrying, &[]);
     cases.add(gateway.clone() + &virtual_service(""), &[]);
-
-    let on_gateway = r#""match":{"context":"GATEWAY""#;
-    let on_one_table = format!(r#"{on_gateway},"routeConfiguration":{{"name":"a"}}"#);
-
-    // The guard is broken, the mark has a wrong value, or its patch misses some routes or pods.
-    #[rustfmt::skip]
-    let rows = [
-        with_edited_guard(&gateway),
-        edit(&gateway, MARK, r#""single_attempt":"false""#),
-        edit(&gateway, MARK, r#""single_attempt":true"#),
-        edit(&gateway, on_gateway, &on_one_table),
-        edit(&gateway, "GATEWAY", "SIDECAR_OUTBOUND"),
-        edit(&gateway, "{ labels: { istio", "{ labels: { canary: a, istio"),
-    ];
-    for incomplete in rows {
-        cases.add(incomplete + &retrying, RETRIES);
-    }
+    cases.add(with_edited_guard(&gateway) + &retrying, RETRIES);
 
     cases.check();
 }
 
 #[test]
-fn safe_retries_on_envoy_gateway_need_the_guard_in_every_listener_and_the_mark_on_the_node() {
+fn safe_retries_on_envoy_gateway_need_the_guard_in_every_listener() {
     let gateway = envoy_gateway(TABLES);
     let mut cases = Cases::default();
 
@@ -81,10 +65,6 @@ fn safe_retries_on_envoy_gateway_need_the_guard_in_every_listener_and_the_mark_o
     ] {
         cases.add(gateway.clone() + &retrying, &[]);
         cases.add(with_edited_guard(&gateway) + &retrying, RETRIES);
-        cases.add(
-            edit(&gateway, MARK, r#""other":"true""#) + &retrying,
-            RETRIES,
-        );
     }
 
     cases.check();

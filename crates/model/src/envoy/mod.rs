@@ -105,7 +105,6 @@ pub use self::overload::OverloadManager;
 pub use self::redis::{DataSource, RedisProxy};
 pub(crate) use self::retry_fields::RETRY_HEADER_WORDS;
 pub use self::retry_fields::{RETRY_FIELDS, RetryFields};
-pub(crate) use self::retry_guard::has_single_attempt_mark;
 pub use self::retry_guard::names_retry_header;
 pub use self::retry_guard::{Guard, RetryControl};
 pub use self::retry_verdict::{Mechanism, RetryVerdict, Risk};

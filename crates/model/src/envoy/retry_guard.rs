@@ -2,9 +2,7 @@
 //! claimed request twice. Only those that `envoy-snippet` writes count, with the same scripts.
 
 use envoy_config::blocks::{GuardFilter, RetryGuard};
-use idempotency::http::retry_guard::{
-    CLAIMED_STATE, MAX_RETRIES_HEADER, NAMESPACE, SINGLE_ATTEMPT,
-};
+use idempotency::http::retry_guard::{CLAIMED_STATE, MAX_RETRIES_HEADER};
 use idempotency_manifest::Node;
 use serde_json::json;
 
@@ -127,13 +125,6 @@ impl<'m> Guard<'m> {
 /// Whether a cluster's own `http_filters`, which replace those of the router, have the guard.
 pub fn is_guarded(upstream_filters: &[HttpFilter<'_>]) -> bool {
     find_parts(upstream_filters, &RetryGuard::IN_ROUTER).is_some()
-}
-
-/// Whether the metadata of a node, or the `filter_metadata` of a route, has the mark without which
-/// a module of 0.11.0 or earlier allows the retries of a request that runs inline.
-pub(crate) fn has_single_attempt_mark(metadata: &Node) -> bool {
-    let mark = metadata.at(&[NAMESPACE, SINGLE_ATTEMPT]);
-    mark.and_then(Node::text) == Some("true")
 }
 
 /// Whether a route of a mesh names a header that steers the router's retries. Such a name is a key

@@ -6,7 +6,7 @@ use idempotency_manifest::Node;
 use regex_syntax::escape;
 
 use super::gateways::ParametersRef;
-use crate::envoy::{KeptStats, has_single_attempt_mark};
+use crate::envoy::KeptStats;
 use crate::kubernetes::{Index, Kind, Location, Resource, Scaling, parse_duration, view};
 
 /// The types of filters in Envoy Gateway's own order.
@@ -48,19 +48,6 @@ impl<'m> EnvoyProxy<'m> {
     pub fn may_set_variable(self, name: &str) -> bool {
         self.node()
             .any(&|node| node.text_field("name") == Some(name) || node.get("envFrom").is_some())
-    }
-
-    /// Whether its bootstrap gives the node the mark `single_attempt`; `None` without a bootstrap.
-    pub fn marks_node_for_single_attempt(self) -> Option<bool> {
-        let documents = match self.spec("bootstrap")?.get("value") {
-            Some(text) => text.parse_embedded().unwrap_or_default(),
-            None => Vec::new(),
-        };
-
-        let mut metadata = documents
-            .iter()
-            .filter_map(|bootstrap| bootstrap.at(&["node", "metadata"]));
-        Some(metadata.any(has_single_attempt_mark))
     }
 
     /// The statistics that `telemetry.metrics.matches` keeps, if it is set.

@@ -3,7 +3,7 @@
 use idempotency_manifest::{Node, Span};
 
 use super::patch_content::PatchContent;
-use crate::envoy::{GuardGap, RouteLevel, has_single_attempt_mark, patched_cluster_gap};
+use crate::envoy::{GuardGap, RouteLevel, patched_cluster_gap};
 use crate::kubernetes::{Location, Resource};
 
 const CONTEXT: &[&str] = &["match", "context"];
@@ -80,19 +80,6 @@ impl<'m> ConfigPatch<'m> {
         has_changing_field(value) || value.get("route").is_some_and(has_changing_field)
     }
 
-    /// Whether the patch merges the mark `single_attempt` into every route of a gateway that
-    /// forwards requests.
-    pub fn marks_all_routes_for_single_attempt(self) -> bool {
-        let is_merged = self.node.text_field("applyTo") == Some("HTTP_ROUTE")
-            && self.operation() == Some(Operation::Other("MERGE"));
-        let has_mark = self
-            .value()
-            .and_then(|route| route.at(&["metadata", "filter_metadata"]))
-            .is_some_and(has_single_attempt_mark);
-
-        is_merged && has_mark && self.matches_all_gateway_routes()
-    }
-
     /// Whether the patch does nothing but give inbound routes a policy of safe retries.
     pub fn only_sets_safe_inbound_retries(self) -> bool {
         let is_merged_inbound = self.node.text_field("applyTo") == Some("HTTP_ROUTE")
@@ -126,23 +113,6 @@ impl<'m> ConfigPatch<'m> {
     /// The host of the service to whose clusters the patch is limited.
     pub fn cluster_service(self) -> Option<&'m str> {
         self.node.at(&["match", "cluster", "service"])?.text()
-    }
-
-    fn matches_all_gateway_routes(self) -> bool {
-        let Some(selector) = self.node.get("match") else {
-            return true;
-        };
-
-        !selector.any(&|node| {
-            node.members().iter().any(|(name, value)| {
-                let keeps_all = match name.as_str() {
-                    "context" => matches!(value.text(), Some("GATEWAY" | "ANY")),
-                    "action" => matches!(value.text(), Some("ROUTE" | "ANY")),
-                    _ => !value.members().is_empty(),
-                };
-                !keeps_all
-            })
-        })
     }
 
     pub fn filter_class(self) -> Option<&'m str> {

@@ -1,16 +1,10 @@
 {{/* Finds where _guard.tpl doesn't keep a route's retries from running a request twice. */}}
 
-{{/* Why neither the guard nor the module's limit of one attempt covers the release's routes. Empty if one does. */}}
+{{/* Why the guard doesn't cover the release's detached requests. Empty if it does. */}}
 {{- define "idempotency.guardGap" -}}
 {{- $values := .Values }}
 {{- $ownProxy := and (eq $values.target "envoy-gateway") (not $values.envoyGateway.createEnvoyProxy) }}
-{{- if not $values.detached }}
-  {{- /* The chart's archive notes the digest of its own module. */}}
-  {{- $own := get (.Chart.Annotations | default dict | toJson | fromJson) "envoy-idempotency/module-digest" }}
-  {{- if or $values.module.url (ne ($values.module.digest | default $own) $own) (ne ($values.module.tag | default .Chart.AppVersion) .Chart.AppVersion) -}}
-    without `detached`, a module of 0.11.0 or earlier lets the router retry, and the chart can't tell which one `module` names
-  {{- end }}
-{{- else if and $ownProxy $values.checkCluster (not (include "idempotency.ownProxyHasGuard" .)) -}}
+{{- if and $values.detached $ownProxy $values.checkCluster (not (include "idempotency.ownProxyHasGuard" .)) -}}
   the Gateway's EnvoyProxy lacks the retry guard of the chart's `bootstrap`
 {{- end }}
 {{- end }}
@@ -26,7 +20,7 @@
 {{- define "idempotency.ownProxyHasGuard" -}}
 {{- with lookup "gateway.networking.k8s.io/v1" "Gateway" (include "idempotency.gatewayNamespace" .) .Values.gateway }}
   {{- $bootstrap := (include "idempotency.envoyProxyOf" . | fromJson).bootstrap | toJson }}
-  {{- if and (contains "single_attempt" $bootstrap) (contains "idempotency_bytes_sent" $bootstrap) }}true{{ end }}
+  {{- if contains "idempotency_bytes_sent" $bootstrap }}true{{ end }}
 {{- end }}
 {{- end }}
 

@@ -13,18 +13,9 @@ where every rule vouches for the routes' retries, it counts no bytes, and stops 
 {{- ternary $filters (replace "%UPSTREAM_WIRE_BYTES_SENT%" "0" $filters) (not $isTrusted) }}
 {{- end }}
 
-{{/*
-The metadata of a route or a node without which a module of 0.11.0 or earlier allows the retries of an inline request. The clients'
-router belongs to the control plane, and has no guard.
-*/}}
-{{- define "idempotency.singleAttempt" -}}
-idempotency_retry_guard: { single_attempt: "true" }
-{{- end }}
-
-{{/* Takes the root, and the end of a filter's name. The patch of an EnvoyFilter that gives an inline request a single attempt. */}}
+{{/* Takes the root, and the end of a filter's name. The patch of an EnvoyFilter that gives a waypoint's inline request a single attempt. */}}
 {{- define "idempotency.singleAttemptPatch" -}}
 {{- $root := first . }}
-{{- if eq $root.Values.target "istio-waypoint" }}
 # No patch reaches the routes of the requests that run inline, so a filter forbids their retries.
 - applyTo: HTTP_FILTER
   match: {{- include "idempotency.clientsRouter" $root | nindent 4 }}
@@ -42,13 +33,4 @@ idempotency_retry_guard: { single_attempt: "true" }
               request_mutations:
               - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-envoy-max-retries, value: "0" } }
         {{- include "idempotency.onlyIfState" (list "wasm.idempotency" "(executing|unprotected) .*") | nindent 8 }}
-{{- else }}
-# A request that runs inline is not retried.
-- applyTo: HTTP_ROUTE
-  match: { context: {{ ternary "GATEWAY" "SIDECAR_INBOUND" (eq $root.Values.target "istio-gateway") }} }
-  patch:
-    operation: MERGE
-    value:
-      metadata: { filter_metadata: { {{ include "idempotency.singleAttempt" $root }} } }
-{{- end }}
 {{- end }}

@@ -19,7 +19,6 @@ spec:
       {{- if .Values.detached }}
       node:
         metadata:
-          {{ include "idempotency.singleAttempt" . }}
           {{- range $executions }}
           {{ .name }}: {{ quote .table }}
           {{- end }}

@@ -1,6 +1,7 @@
 {{- if and (hasPrefix "istio-" .Values.target) (include "idempotency.isEnforcing" .) }}
 {{- $hasBackstop := include "idempotency.hasBackstop" . }}
-{{- if or $hasBackstop .Values.detached }}
+{{- $limitsAttempts := and .Values.detached (eq .Values.target "istio-waypoint") }}
+{{- if or $hasBackstop $limitsAttempts }}
 # Keeps a payment from running twice while a plugin or the other EnvoyFilter is missing.
 apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
@@ -20,7 +21,7 @@ spec:
       value: {{ toJson . }}
   {{- end }}
   {{- end }}
-  {{- if .Values.detached }}
+  {{- if $limitsAttempts }}
   {{- include "idempotency.singleAttemptPatch" (list . ".inline.backstop") | trim | nindent 2 }}
   {{- end }}
 {{- end }}

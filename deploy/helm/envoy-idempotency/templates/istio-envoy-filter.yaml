@@ -57,7 +57,9 @@ spec:
   {{- end }}
   {{- if .Values.detached }}
   {{- include (ternary "idempotency.waypointPatches" "idempotency.executionPatches" (eq .Values.target "istio-waypoint")) . | trim | nindent 2 }}
+  {{- if eq .Values.target "istio-waypoint" }}
   {{- include "idempotency.singleAttemptPatch" (list . ".inline") | trim | nindent 2 }}
+  {{- end }}
   {{- end }}
   {{- range .Values.detachedDirect }}
   # Envoy marks the filter's requests as internal. Istio replaces the cluster's HTTP options as a whole with these.

@@ -186,7 +186,7 @@ fn missing_or_unprotectable_routes_are_refused(server: &ApiServer) {
     );
     assert_advice(
         server,
-        r#"{"routes": ["retrying"], "module": {"tag": "0.10.0"}}"#,
+        r#"{"routes": ["retrying"], "filter": {"defaults": {"trust_route_retries": true}}}"#,
         "remove `retry` from the HTTPRoute retrying",
     );
 

@@ -1,4 +1,4 @@
-//! The chart's archive pins its module by a digest, and knows that this module makes one attempt.
+//! The chart's archive pins its module by a digest, which makes one attempt, as any other does.
 
 use std::process::Command;
 
@@ -13,7 +13,7 @@ chart, archive, digest = sys.argv[1:]
 pathlib.Path(archive).write_bytes(dist_chart.packaged_chart(pathlib.Path(chart), {'module': digest}))";
 
 #[test]
-fn a_route_that_retries_is_refused_only_with_another_module() {
+fn a_route_that_retries_is_refused_only_if_the_rules_trust_its_retries() {
     let digest = |digit: &str| format!("sha256:{}", digit.repeat(64));
     let folder = tempfile::tempdir().unwrap();
     let archive = folder.path().join("chart.tgz");
@@ -40,12 +40,14 @@ fn a_route_that_retries_is_refused_only_with_another_module() {
 
     for module in [
         json!({"digest": digest("2")}),
-        json!({"digest": "", "tag": "0.10.0"}),
+        json!({"digest": "", "tag": "0.12.0"}),
         json!({"url": "https://files.example/idempotency.wasm", "sha256": "0".repeat(64)}),
     ] {
-        assert_refused(
-            install(json!({"module": module})),
-            "[route-retries@HTTPRoute/default/payments]",
-        );
+        install(json!({"module": module})).unwrap();
     }
+
+    assert_refused(
+        install(json!({"filter": {"defaults": {"trust_route_retries": true}}})),
+        "[route-retries@HTTPRoute/default/payments]",
+    );
 }

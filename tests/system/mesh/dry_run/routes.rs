@@ -161,7 +161,7 @@ fn the_install_reads_a_delegate_as_istio_does() {
 fn on_istio_the_notes_advise_on_tables_and_retries() {
     let server = server_with_release();
     both_names_of_an_https_table_are_advised(&server);
-    the_notes_say_that_retries_run_twice_with_an_earlier_module(&server);
+    the_notes_say_that_retries_run_twice_if_they_are_trusted(&server);
     a_missing_definition_is_no_error(&server);
 }
 
@@ -206,13 +206,13 @@ fn both_names_of_an_https_table_are_advised(server: &ApiServer) {
     );
 }
 
-fn the_notes_say_that_retries_run_twice_with_an_earlier_module(server: &ApiServer) {
+fn the_notes_say_that_retries_run_twice_if_they_are_trusted(server: &ApiServer) {
     let mut inline = json!({"detached": false});
     let notes = server
         .install("istio-gateway", &inline.to_string())
         .unwrap();
     assert!(!notes.contains("TWICE"), "{notes}");
-    inline["module"] = json!({"tag": "0.10.0"});
+    inline["filter"] = json!({"defaults": {"trust_route_retries": true}});
 
     // The remedy differs between the Gateway API and Istio's own routes.
     for (values, advice, wrong_advice) in [
@@ -221,7 +221,7 @@ fn the_notes_say_that_retries_run_twice_with_an_earlier_module(server: &ApiServe
     ] {
         let notes = server.install("istio-gateway", &values).unwrap();
         assert!(
-            notes.contains("0.11.0 or earlier, A ROUTE'S RETRIES RUN A PAYMENT TWICE"),
+            notes.contains("`trust_route_retries`, A ROUTE'S RETRIES RUN A PAYMENT TWICE"),
             "{notes}"
         );
         assert!(
@@ -511,14 +511,14 @@ fn an_own_envoy_proxy_needs_the_guard_and_each_listener(server: &ApiServer) {
         "lacks the execution listener of default/eg/https",
     );
 
-    // The chart recognizes the guard by the text `single_attempt`, so replacing that removes it.
+    // The chart recognizes the guard by the text `idempotency_bytes_sent`, so replacing that removes it.
     let proxy = server
         .kubectl(&["get", "envoyproxy", "idempotency", "--output=json"], "")
         .unwrap();
     server
         .kubectl(
             &["replace", "-f", "-"],
-            &proxy.replace("single_attempt", "other"),
+            &proxy.replace("idempotency_bytes_sent", "other"),
         )
         .unwrap();
     let finding = "EnvoyProxy lacks the retry guard";

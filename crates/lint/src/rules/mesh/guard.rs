@@ -1,18 +1,13 @@
 //! Finds out whether a gateway's own retries can't send a claimed request twice.
 //!
-//! With detached rules, that takes two things, both of which the Helm chart sets up. Each execution
-//! listener has the retry guard. And the mark `single_attempt` lets the module of 0.11.0 forbid the
-//! retries of a request that runs inline, since the control plane's router has no guard. Without
-//! such rules, it takes only the module of this release.
+//! The module gives a claimed inline request one attempt. With detached rules, each execution listener
+//! also needs the retry guard, which the Helm chart sets up.
 
 use idempotency::config::{Config, Mode, Rule};
-use idempotency_manifest::Node;
-use idempotency_model::envoy::{Guard, GuardGap, find_all};
+use idempotency_model::envoy::{Guard, GuardGap};
 use idempotency_model::execution::ExecutionTarget;
-use idempotency_model::gateway::{
-    Attachment, EnvoyPatchPolicy, EnvoyProxy, GrpcRoute, JsonPatch, ProxySettings, Route,
-};
-use idempotency_model::istio::{ConfigPatch, Context, EnvoyFilter, Proxies, service_of_host};
+use idempotency_model::gateway::{Attachment, EnvoyPatchPolicy, GrpcRoute, JsonPatch, Route};
+use idempotency_model::istio::{Context, EnvoyFilter, Proxies, service_of_host};
 use idempotency_model::kubernetes::{Id, Index, is_same_id};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::target_proxies::TargetProxies;
@@ -42,21 +37,18 @@ impl<'a> GatewayGuard<'a> {
         config: &'a Config,
     ) -> Option<Self> {
         let cluster_gaps = match target_proxies {
-            // The module of 0.11.0 looks for the mark only if it has `execute_if`.
             _ if config.execute_if.is_empty() => {
                 gaps_of_inline_rules(index, target_proxies, config)?
             }
             TargetProxies::Istio(proxies) if guards_waypoint(index, proxies, config) => Vec::new(),
             _ if !guards_all_listeners(index, config) => return None,
-            TargetProxies::Istio(proxies) if marks_routes(index, proxies) => {
+            TargetProxies::Istio(proxies) if !proxies.accepts_any_host() => {
                 gaps_on_istio(index, proxies)
             }
-            TargetProxies::EnvoyGateway(attachment) if marks_node(index, attachment) => {
+            TargetProxies::EnvoyGateway(attachment) => {
                 gaps_on_envoy_gateway(index, attachment, config)
             }
-            TargetProxies::Istio(_) | TargetProxies::EnvoyGateway(_) | TargetProxies::Unknown => {
-                return None;
-            }
+            TargetProxies::Istio(_) | TargetProxies::Unknown => return None,
         };
 
         let is_trusting = |rule: &Rule| rule.mode == Mode::Enforce && rule.trust_route_retries;
@@ -87,7 +79,7 @@ fn gaps_of_inline_rules<'m>(
     target_proxies: &TargetProxies<'_, 'm>,
     config: &Config,
 ) -> Option<Vec<ClusterGap<'m>>> {
-    if config.rules_through_listener().next().is_some() || !loads_current_module(target_proxies) {
+    if config.rules_through_listener().next().is_some() || !is_of_the_chart(target_proxies) {
         return None;
     }
 
@@ -103,27 +95,12 @@ fn gaps_of_inline_rules<'m>(
     }
 }
 
-/// Whether the chart loads the image of this release, whose module limits the router by itself.
-/// That of 0.11.0 doesn't, and a digest shows no version.
-fn loads_current_module(target_proxies: &TargetProxies<'_, '_>) -> bool {
-    let loader = match target_proxies {
-        TargetProxies::Istio(proxies) => *proxies.resource,
-        TargetProxies::EnvoyGateway(attachment) => **attachment.policy,
-        TargetProxies::Unknown => return false,
-    };
-
-    loader.is_of_the_chart()
-        && module_url(loader.node())
-            .is_some_and(|url| url.ends_with(concat!(":", env!("CARGO_PKG_VERSION"))))
-}
-
-/// On Envoy Gateway, the user's own extensions come before the chart's.
-fn module_url(loader: &Node) -> Option<&str> {
-    if let Some(extension) = loader.list_at(&["spec", "wasm"]).last() {
-        return find_all(extension.get("code"), |source| source.text_field("url")).pop();
+fn is_of_the_chart(target_proxies: &TargetProxies<'_, '_>) -> bool {
+    match target_proxies {
+        TargetProxies::Istio(proxies) => proxies.resource.is_of_the_chart(),
+        TargetProxies::EnvoyGateway(attachment) => attachment.policy.is_of_the_chart(),
+        TargetProxies::Unknown => false,
     }
-
-    loader.at(&["spec", "url"])?.text()
 }
 
 fn guards_all_listeners(index: &Index<'_>, config: &Config) -> bool {
@@ -150,23 +127,6 @@ fn guards_waypoint(index: &Index<'_>, proxies: &Proxies<'_, '_>, config: &Config
             .filter(|filter| filter.is_of_the_chart())
             .flat_map(|filter| filter.patches())
             .any(|patch| patch.filter_name() == Some(&name))
-}
-
-/// Whether an `EnvoyFilter` marks all routes of all the filter's proxies.
-fn marks_routes<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>) -> bool {
-    !proxies.accepts_any_host()
-        && index
-            .all::<EnvoyFilter>()
-            .filter(|filter| filter.selection().covers(&proxies.selection))
-            .flat_map(|filter| filter.patches())
-            .any(ConfigPatch::marks_all_routes_for_single_attempt)
-}
-
-/// Whether the proxies of each of the filter's Gateways have the mark in their bootstrap.
-fn marks_node<'m>(index: &Index<'m>, attachment: &Attachment<'m>) -> bool {
-    ProxySettings::from_attachment(index, attachment)
-        .iter()
-        .all(|settings| settings.find(EnvoyProxy::marks_node_for_single_attempt) == Some(true))
 }
 
 /// Finds the patches of Istio's gateway that take clusters out of the guard's reach.

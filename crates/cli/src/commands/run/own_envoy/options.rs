@@ -9,7 +9,7 @@ use idempotency::config::Config;
 use idempotency_admin::address::Address;
 use idempotency_admin::drain::check_filter_is_visible;
 use idempotency_manifest::File;
-use idempotency_options::{EnvoySection, Store};
+use idempotency_options::Store;
 use idempotency_runner::{DrainOptions, OwnEnvoy, StoreServiceOptions, stop_limit};
 
 use super::hangup;
@@ -38,7 +38,7 @@ pub fn build(
     output: &Output,
 ) -> Result<OwnEnvoy, Failure> {
     let token = last.token_from_file()?;
-    let mut store_service = store_service(args, settings, last, token.clone())?;
+    let mut store_service = store_service(args, last, token.clone())?;
     let drain = drain(args, last, drain_timeout(args, config), output)?;
     let probes = assign_admin_listen(args, drain.as_ref(), store_service.as_mut())?;
     let login = own_note::login(&args.store, last, config, store_service.is_some());
@@ -74,7 +74,6 @@ pub fn drain_timeout(args: &Args, config: &Config) -> Duration {
 /// Returns how to start the store service, or `None` if this machine needs none.
 fn store_service(
     args: &Args,
-    settings: &File,
     last: &LastOutput,
     token: Option<String>,
 ) -> Result<Option<StoreServiceOptions>, Failure> {
@@ -82,7 +81,7 @@ fn store_service(
     let min_replicas = args.own_envoy.min_replicas;
 
     let local = last.store().zip(last.local_store_service());
-    let Some((store, listen)) = local.filter(|_| !names_other_store_service(settings, last)) else {
+    let Some((store, listen)) = local.filter(|_| !last.calls_other_store_service()) else {
         if arguments.is_empty() && min_replicas.is_none() {
             return Ok(None);
         }
@@ -139,18 +138,6 @@ fn assign_admin_listen(
              `admin: unix:admin.sock` under `envoy`, and run `idempotency protect`",
         )),
     }
-}
-
-/// Whether `seen_by_envoy.address` is set. An output of 0.11.0 or earlier shows that only if it
-/// differs from the address at which the store service listens.
-fn names_other_store_service(settings: &File, last: &LastOutput) -> bool {
-    let section = settings
-        .plugin(None)
-        .ok()
-        .and_then(|plugin| EnvoySection::read(&plugin, &settings.name).ok().flatten());
-    let is_set = section.is_some_and(|section| section.seen_by_envoy.address.is_some());
-
-    last.calls_other_store_service() || (last.is_current() && is_set)
 }
 
 fn login_arguments(args: &Args) -> Result<Vec<OsString>, Failure> {
