@@ -396,7 +396,7 @@ static_resources:
         explicit_http_config: { http_protocol_options: {} }
         http_filters:
         # gRPC puts 5 bytes before each message, which Redis must not see. This WebAssembly module of 280 bytes removes them, and
-        # puts them before the replies. Its source is crates/envoy-config/parts/framing.wat.
+        # puts them before the replies. Its source is crates/envoy/templates/parts/framing.wat.
         - name: framing
           typed_config:
             "@type": type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm

@@ -3,7 +3,7 @@
 ##@ Regenerate
 
 .PHONY: configurations
-configurations: ## the files of envoy/, deploy/helm/ and scripts/story/, from crates/envoy-config
+configurations: ## the files of envoy/, deploy/helm/ and scripts/story/, from crates/envoy/templates
 	UPDATE_CONFIGURATIONS=1 $(CARGO_TEST) --test deploy configurations::
 
 .PHONY: reference
@@ -18,7 +18,7 @@ native-profile: setup redis-tools build ## the profile that guides the compiler 
 	@rm -f target/profile/*.profraw
 	ENVOY_DYNAMIC_MODULES_SEARCH_PATH="$(CURDIR)/target/profile" \
 	    LLVM_PROFILE_FILE="$(CURDIR)/target/profile/%p.profraw" SECTIONS=training ROUNDS=1 CHECK=1 $(BENCH_RUN)
-	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output crates/native/profile.profdata target/profile/*.profraw
+	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output crates/native/module/profile.profdata target/profile/*.profraw
 
 .PHONY: released-fixtures
 released-fixtures: setup redis-tools build ## the missing fixtures in tests/system/released/, with the newest release

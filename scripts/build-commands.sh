@@ -24,7 +24,7 @@ for machine in ${MACHINES:-x86_64 aarch64}; do
     [ -d "$(rustc --print target-libdir --target "$target")" ] || rustup target add "$target" >&2 ||
         fail "Rust has no standard library for $target here"
     if [ "${1:-}" = --native ]; then
-        profile=$([ "$machine" != x86_64 ] || echo " -Cprofile-use=$root/crates/native/profile.profdata")
+        profile=$([ "$machine" != x86_64 ] || echo " -Cprofile-use=$root/crates/native/module/profile.profdata")
         # zigbuild turns this option off, which gives all functions other names than those in the profile.
         (cd "$root" && RUSTFLAGS+=$profile cargo zigbuild --config target-applies-to-host=true --profile native --locked \
             --package idempotency-native --target "$target.2.28" --target-dir "$target_dir" >&2)

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds the native module for this machine, and copies it to FILE. The compiler optimizes it with crates/native/profile.profdata.
+# Builds the native module for this machine, and copies it to FILE. The compiler optimizes it with crates/native/module/profile.profdata.
 #
 #   scripts/build-native.sh FILE                 the module
 #   scripts/build-native.sh FILE --instrumented  a module that counts what it runs, for `make native-profile`
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-flag=-Cprofile-use=$root/crates/native/profile.profdata
+flag=-Cprofile-use=$root/crates/native/module/profile.profdata
 [ "${2:-}" != --instrumented ] || flag=-Cprofile-generate
 
 # The encoded form allows spaces in the path.

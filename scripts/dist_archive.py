@@ -10,7 +10,7 @@ from pathlib import Path
 from dist_files import ROOT, files_below, gzipped, tar_of
 
 # The source of the small module that the examples with Redis contain.
-FRAMING = "crates/envoy-config/parts/framing.wat"
+FRAMING = "crates/envoy/templates/parts/framing.wat"
 
 NATIVE_MODULE_FOLDER = (r"SEARCH_PATH=dist\b", "SEARCH_PATH=native/linux-$(uname -m)")
 

@@ -214,7 +214,7 @@ bug_storm_no_window() {
 }
 
 bug_guard_left_out() {
-    edit crates/model/src/envoy/guard_need.rs 'needs.into_iter().next()' 'needs.into_iter().next().filter(|_| false)'
+    edit crates/envoy/model/src/envoy/guard_need.rs 'needs.into_iter().next()' 'needs.into_iter().next().filter(|_| false)'
     must_fail guard_left_out cargo test --locked --manifest-path "$tree/Cargo.toml" --workspace --test insert guard::
 }
 

@@ -1,4 +1,4 @@
-//! The shipped Envoy files equal what the templates of `crates/envoy-config` make, and each plugin
+//! The shipped Envoy files equal what the templates of `crates/envoy/templates` make, and each plugin
 //! configuration in them loads.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -9,7 +9,7 @@ use testkit::{configuration, documents_of};
 
 use crate::yaml_files;
 
-/// `UPDATE_CONFIGURATIONS=1 cargo test --test deploy` writes them anew from crates/envoy-config.
+/// `UPDATE_CONFIGURATIONS=1 cargo test --test deploy` writes them anew from crates/envoy/templates.
 #[test]
 fn the_shipped_configurations_are_those_of_their_parts() {
     for (path, text) in configuration::shipped().unwrap() {
@@ -27,7 +27,7 @@ fn the_shipped_configurations_are_those_of_their_parts() {
 /// must be what its source compiles to.
 #[test]
 fn the_framing_of_the_link_is_its_source() {
-    let module = wat::parse_file(project("crates/envoy-config/parts/framing.wat")).unwrap();
+    let module = wat::parse_file(project("crates/envoy/templates/parts/framing.wat")).unwrap();
     let text = BASE64_STANDARD.encode(module);
     assert_eq!(configuration::framing(), text, "parts/framing.base64");
 }

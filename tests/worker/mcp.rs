@@ -25,7 +25,7 @@ const PRELUDE: &str = ": ping\n\ndata: {\"method\":\"notifications/progress\"}\n
 /// Reads the rule from the file that is shipped to users.
 fn recipe() -> Value {
     let rules: Value = serde_saphyr::from_str(&testkit::files::read(
-        "crates/envoy-config/recipes/mcp.yaml",
+        "crates/envoy/templates/recipes/mcp.yaml",
     ))
     .unwrap();
     rules[0].clone()

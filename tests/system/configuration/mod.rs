@@ -1,7 +1,7 @@
 //! The commands that write and check configurations: schema, reference, `validate`, `explain`,
 //! `envoy-snippet`.
 //!
-//! The findings of `validate` are tested in process, in crates/lint/tests.
+//! The findings of `validate` are tested in process, in crates/setup/check/tests.
 
 mod against;
 mod busy_table;

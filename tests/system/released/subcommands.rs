@@ -74,7 +74,7 @@ async fn the_subcommands_on_files_print_the_released_members() {
 
 /// The codes in a release's source, one a line.
 fn codes(build: Build) -> String {
-    let table = read(build.source().join("crates/lint/src/codes.rs"));
+    let table = read(build.source().join("crates/setup/check/src/codes.rs"));
     let codes = table
         .lines()
         .filter_map(|line| line.split_once(" = \"")?.1.strip_suffix("\" {"));

@@ -33,7 +33,7 @@ fn recipe_names() -> BTreeSet<String> {
 #[test]
 fn each_file_in_the_folder_of_recipes_is_a_recipe() {
     let names = recipe_names();
-    let on_disk = files("crates/envoy-config/recipes", "yaml");
+    let on_disk = files("crates/envoy/templates/recipes", "yaml");
     assert_eq!(
         names,
         on_disk

@@ -15,7 +15,10 @@ use crate::SECOND;
 use crate::detached::{ATTEMPTS, DETAILS};
 use crate::redis::Redis;
 
-pub const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/envoy-config/recipes");
+pub const RECIPES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/crates/envoy/templates/recipes"
+);
 
 /// What becomes of a delivery that reaches the handler.
 #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,6 @@
 //! Changes to the bootstrap or the store, and what they do to a retry on a real Envoy.
 //!
-//! The changes of the rules themselves are in crates/lint/tests/lint/against/advice.rs.
+//! The changes of the rules themselves are in crates/setup/check/tests/lint/against/advice.rs.
 //!
 //! `--against` warns of changes that harm the retry of an earlier request. Each test pays through
 //! an old Envoy, and retries through a new one on the same Redis: two executions show the harm.
@@ -132,7 +132,7 @@ fn post(path: &str, key: &str) -> Request {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_that_rewrites_the_url_of_stripe_is_refused_since_events_run_again() {
-    let recipe = read("crates/envoy-config/recipes/stripe.yaml");
+    let recipe = read("crates/envoy/templates/recipes/stripe.yaml");
     let mut deployment = Deployment::new(&format!("rules:\n{recipe}")).await;
 
     // The recipe's scope has the webhook's URL. Each of these settings rewrites the URL of its
