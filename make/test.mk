@@ -8,7 +8,7 @@ CARGO_TEST := $(WITHOUT_OWN_STORE) cargo test $(WORKSPACE)
 
 # The test targets that need neither Envoy nor the CLI, and those of `make test`.
 LIBRARY_TESTS := complexity config corpus deploy documents layers observability project redis_store store_contract worker \
-    grpc transport options lint insert manifest verify table redis replicas service sql_contract
+    grpc transport settings check add_filter yaml verify table redis replicas service sql_contract
 FIRST_TESTS := $(LIBRARY_TESTS) guarantees released
 # Tests are chosen by their target or their module, never by their own names.
 # The tests in these modules wait for `make test-rest`: they need another program, or have a large size.

@@ -33,7 +33,7 @@ const LAYERS: &[&str] = &[
 /// The folders of `crates/`, from the bottom up. A crate may depend only on the core, and on those
 /// before it.
 const CRATES: &[&str] = &[
-    "envoy-config",
+    "envoy-templates",
     "transport",
     "manifest",
     "model",
@@ -66,7 +66,7 @@ const WINGS: &[(&str, &[&str])] = &[
     ("running", &["runner", "admin", "options"]),
     (
         "files",
-        &["insert", "lint", "model", "manifest", "envoy-config"],
+        &["insert", "lint", "model", "manifest", "envoy-templates"],
     ),
     ("operating", &["console", "settle", "records"]),
     ("native", &["native", "native-store"]),
@@ -299,7 +299,7 @@ fn the_linter_and_insert_build_without_database_clients() {
     let printed = process::run(
         Command::new(env!("CARGO"))
             .args(["tree", "--offline", "--edges", "normal", "--prefix", "none"])
-            .args(["-p", "idempotency-lint", "-p", "idempotency-insert"])
+            .args(["-p", "idempotency-check", "-p", "idempotency-add-filter"])
             .current_dir(project("")),
     );
     let packages: BTreeSet<&str> = printed
@@ -308,7 +308,7 @@ fn the_linter_and_insert_build_without_database_clients() {
         .collect();
 
     // This shows that the tree was read at all.
-    assert!(packages.contains("idempotency-manifest"), "{printed}");
+    assert!(packages.contains("envoy-yaml"), "{printed}");
     for client in ["rusqlite", "libsqlite3-sys", "tokio-postgres"] {
         assert!(!packages.contains(client), "they depend on {client}");
     }

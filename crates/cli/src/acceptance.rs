@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use idempotency_lint::{Code, Finding, accepting_comment, allowed_by_comments, is_allowed};
-use idempotency_manifest::File;
-use idempotency_options::Store;
+use envoy_yaml::File;
+use idempotency_check::{Code, Finding, accepting_comment, allowed_by_comments, is_allowed};
 use idempotency_records::session::Session;
-use idempotency_runner::{RedisPrimaries, store_findings};
+use idempotency_run::{RedisPrimaries, store_findings};
+use idempotency_settings::Store;
 
 /// The store need not exist yet, so nobody waits long for it.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,8 +1,8 @@
 //! Estimates how many new keys per second a store sustains, and warns if it holds less than
 //! expected.
 
-use envoy_config::defaults::RATE;
-use envoy_config::quotas::{RESPONSE_BYTES, redis_mebibytes};
+use envoy_templates::defaults::RATE;
+use envoy_templates::quotas::{RESPONSE_BYTES, redis_mebibytes};
 use idempotency::config::{Config, RecordFormat, RedisConfig};
 use idempotency::quota::demand::COUNTED_LIFE;
 

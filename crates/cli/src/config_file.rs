@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::File;
+use envoy_yaml::File;
 
 use crate::exit::Failure;
 use crate::output::Output;

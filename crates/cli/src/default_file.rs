@@ -1,6 +1,6 @@
 //! The name of the SQLite file in which `run` keeps an upstream's records if nothing names a store.
 
-use envoy_config::address::Address;
+use envoy_templates::address::Address;
 
 /// The other spellings of 127.0.0.1. `localhost` may mean either address, so both share its file.
 const THIS_MACHINE: [&str; 3] = ["localhost", "localhost.", "::1"];

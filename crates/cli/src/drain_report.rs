@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency_admin::drain::Report;
+use envoy_admin::drain::Report;
 
 use crate::output::Output;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use idempotency_manifest::InputError;
+use envoy_yaml::InputError;
 use idempotency_records::ErrorKind;
 
 /// The exit code section of `--help`, also in docs/reference/cli.md.
@@ -87,25 +87,25 @@ impl From<idempotency_settle::StartError> for Failure {
     }
 }
 
-impl From<idempotency_runner::Error> for Failure {
-    fn from(error: idempotency_runner::Error) -> Self {
+impl From<idempotency_run::Error> for Failure {
+    fn from(error: idempotency_run::Error) -> Self {
         let exit = match error.kind {
-            idempotency_runner::ErrorKind::Usage => Exit::Usage,
-            idempotency_runner::ErrorKind::Store => Exit::StoreUnreachable,
-            idempotency_runner::ErrorKind::Refused => Exit::Refused,
-            idempotency_runner::ErrorKind::Interrupted => Exit::Findings,
+            idempotency_run::ErrorKind::Usage => Exit::Usage,
+            idempotency_run::ErrorKind::Store => Exit::StoreUnreachable,
+            idempotency_run::ErrorKind::Refused => Exit::Refused,
+            idempotency_run::ErrorKind::Interrupted => Exit::Findings,
         };
         Self::new(exit, error.message)
     }
 }
 
-impl From<idempotency_admin::Error> for Failure {
-    fn from(error: idempotency_admin::Error) -> Self {
+impl From<envoy_admin::Error> for Failure {
+    fn from(error: envoy_admin::Error) -> Self {
         let exit = match error.kind {
-            idempotency_admin::ErrorKind::Usage => Exit::Usage,
-            idempotency_admin::ErrorKind::Unreachable => Exit::StoreUnreachable,
-            idempotency_admin::ErrorKind::Refused => Exit::Refused,
-            idempotency_admin::ErrorKind::Unfinished => Exit::Findings,
+            envoy_admin::ErrorKind::Usage => Exit::Usage,
+            envoy_admin::ErrorKind::Unreachable => Exit::StoreUnreachable,
+            envoy_admin::ErrorKind::Refused => Exit::Refused,
+            envoy_admin::ErrorKind::Unfinished => Exit::Findings,
         };
         Self::new(exit, error.message)
     }

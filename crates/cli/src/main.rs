@@ -31,7 +31,7 @@ mod wasm;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use idempotency_runner::Signals;
+use idempotency_run::Signals;
 
 use crate::commands::{
     completions, console, drain, envoy_snippet, explain, forget, init, inspect, list, man, module,

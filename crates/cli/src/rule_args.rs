@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use envoy_config::starter::{Caller, LabelList, Preamble, Starter, label_name};
-use envoy_config::timeouts::Timeouts;
+use envoy_templates::starter::{Caller, LabelList, Preamble, Starter, label_name};
+use envoy_templates::timeouts::Timeouts;
 use idempotency::config::{LabelWord, parse_size};
-use idempotency_options::Handling;
+use idempotency_settings::Handling;
 
 use crate::exit::Failure;
 

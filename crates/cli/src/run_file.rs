@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use envoy_yaml::{File, InputError, Plugin};
 use idempotency::config::{ConfigError, ConfigWarning};
-use idempotency_lint::LoadedConfig;
-use idempotency_manifest::{File, InputError, Plugin};
-use idempotency_options::{
+use idempotency_check::LoadedConfig;
+use idempotency_settings::{
     Client, Completed, EnvoySection, Given, InvalidOption, RunSection, Settings, StoreArgs,
 };
 

@@ -1,8 +1,8 @@
 //! Compares the stores that two files name under `run` or `envoy`, for `validate --against`.
 
-use idempotency_lint::{RunFile, RunStoreChange};
-use idempotency_manifest::Plugin;
-use idempotency_options::{EnvoySection, RunSection, Store};
+use envoy_yaml::Plugin;
+use idempotency_check::{RunFile, RunStoreChange};
+use idempotency_settings::{EnvoySection, RunSection, Store};
 
 /// Says whether the store has moved between two versions of a file. Returns `None`
 /// unless both files name a valid store.

@@ -4,7 +4,7 @@
 //! For gRPC, the Wasm module needs a Lua filter right behind it, which the tests call "Lua". Each
 //! case is a file with all its findings, as `SEVERITY/CODE TEXT`.
 
-use envoy_config::lua_source;
+use envoy_templates::lua_source;
 use serde_json::{Value, json};
 use testkit::cli::run;
 use testkit::documents_of;

@@ -1,6 +1,6 @@
 //! The arguments, the standard input and the exit codes of `validate`.
 
-use idempotency_lint::Code;
+use idempotency_check::Code;
 use serde_json::json;
 use testkit::cli::{Cli, run};
 use testkit::config_cases;

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use envoy_config::recipe;
+use envoy_templates::recipe;
 use testkit::cli::Ended;
 use testkit::files::read;
 use testkit::{Redis, exit};

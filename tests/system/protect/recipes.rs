@@ -25,7 +25,7 @@ fn with_recipe(store: &str, recipe: &str) -> Folder {
 
 /// Does as the reference says.
 fn paste_recipe(folder: &Folder, recipe: &str) {
-    let is_api = envoy_config::recipe::APIS
+    let is_api = envoy_templates::recipe::APIS
         .iter()
         .any(|api| api.name == recipe);
     let scope = if is_api {
@@ -49,7 +49,7 @@ fn warning<'e>(ended: &'e Ended, text: &str) -> &'e str {
 
 #[test]
 fn no_recipe_shortens_the_route_of_the_payments() {
-    for recipe in envoy_config::recipe::all() {
+    for recipe in envoy_templates::recipe::all() {
         let folder = with_recipe(REDIS, recipe.name);
 
         let ended = folder.protect_offline().expect(0, "wrote protected.yaml");
@@ -62,7 +62,7 @@ fn no_recipe_shortens_the_route_of_the_payments() {
 
 #[test]
 fn no_recipe_adds_a_warning_about_the_settings_to_the_files_of_init() {
-    for recipe in envoy_config::recipe::all() {
+    for recipe in envoy_templates::recipe::all() {
         let folder = Folder::new(&[]);
         let options = "--store redis://127.0.0.1:1 --scope header:x-account-id --path /payments";
         let settings = folder

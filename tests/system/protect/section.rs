@@ -261,7 +261,7 @@ fn more_power_for_an_admin_interface_that_others_reach_gets_a_warning() {
 
 /// The configuration that the module gets.
 fn filter_settings(folder: &Folder) -> Value {
-    let file = idempotency_manifest::File::read(&folder.0.path().join("protected.yaml")).unwrap();
+    let file = envoy_yaml::File::read(&folder.0.path().join("protected.yaml")).unwrap();
 
     serde_json::from_slice(&file.plugin(None).unwrap().json).unwrap()
 }

@@ -3,9 +3,9 @@
 //!
 //! In `examples.txt`, a line `== PATH` begins the YAML that is the example of that setting.
 
+use envoy_yaml::{File, Loaded, plain_json};
 use idempotency::config::{Kind, Members, Setting, settings};
 use idempotency::http::header_names::{TABLE, Trait};
-use idempotency_manifest::{File, Loaded, plain_json};
 use serde_json::Value;
 
 use crate::page::{self, ReferenceEntry, code_list, item, paragraph};

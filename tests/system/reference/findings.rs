@@ -1,6 +1,6 @@
 //! Generates docs/reference/findings.md from the table of the codes of `validate`.
 
-use idempotency_lint::Code;
+use idempotency_check::Code;
 
 use crate::page::{self, paragraph};
 

@@ -196,7 +196,7 @@ fn a_file_is_only_replaced_on_request() {
 
 /// Adds a scope to the options, unless they name a webhook's recipe, which has its own.
 fn with_scope(options: &str) -> String {
-    let is_webhook = envoy_config::recipe::WEBHOOKS
+    let is_webhook = envoy_templates::recipe::WEBHOOKS
         .iter()
         .any(|recipe| options.contains(recipe.name));
     if is_webhook {

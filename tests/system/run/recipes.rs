@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::recipe;
-use idempotency_manifest::File;
+use envoy_templates::recipe;
+use envoy_yaml::File;
 use serde_json::json;
 use testkit::cli::{Running, run, url};
 use testkit::exit;

@@ -13,7 +13,7 @@ use super::command;
 /// Writes the file of a recipe, and returns its path.
 pub fn recipe(scratch: &Scratch, name: &str) -> String {
     let mut init = vec!["init", "-", "--recipe", name];
-    if envoy_config::recipe::APIS
+    if envoy_templates::recipe::APIS
         .iter()
         .any(|api| api.name == name)
     {

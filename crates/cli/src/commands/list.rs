@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use idempotency::record::Reason;
-use idempotency_options::parse_duration;
 use idempotency_records::clock;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::{Completed, Outline, Selection, pasted};
 use idempotency_records::seal::reveal_labels;
+use idempotency_settings::parse_duration;
 use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};

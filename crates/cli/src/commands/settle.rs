@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use idempotency_manifest::limits;
-use idempotency_options::{ConfigFile, Settings, parse_local};
+use envoy_yaml::limits;
 use idempotency_records::store::Store;
-use idempotency_runner::Signals;
+use idempotency_run::Signals;
+use idempotency_settings::{ConfigFile, Settings, parse_local};
 use idempotency_settle::{Client, Endpoint, Metrics, Options, Secret, Settler};
 use idempotency_store_service::serve_probes;
 use serde_json::json;

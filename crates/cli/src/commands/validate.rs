@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use idempotency_lint::{Options, Styles, allowed_by_comments, explain, validate_with};
-use idempotency_manifest::File;
-use idempotency_options::{Client, Given, Settings, StoreArgs};
+use envoy_yaml::File;
+use idempotency_check::{Options, Styles, allowed_by_comments, explain, validate_with};
+use idempotency_settings::{Client, Given, Settings, StoreArgs};
 
 use crate::config_file;
 use crate::exit::{Exit, Failure};

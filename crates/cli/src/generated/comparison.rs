@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use idempotency_lint::repeats::group_findings;
-use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_file, is_allowed};
-use idempotency_manifest::{File, InputError, Span, is_same_place};
+use envoy_yaml::{File, InputError, Span, is_same_place};
+use idempotency_check::repeats::group_findings;
+use idempotency_check::{ChangeComments, Code, Finding, Severity, compare_file, is_allowed};
 use serde_json::{Map, Value, json};
 
 use super::text::has_content;
@@ -218,7 +218,7 @@ impl Comparison {
     /// one has.
     pub fn add_further(
         &mut self,
-        found: idempotency_lint::Comparison,
+        found: idempotency_check::Comparison,
         explain: impl Fn(&mut Finding),
     ) {
         // An `--allow` that matches a finding in either comparison is no mistake.
@@ -227,7 +227,7 @@ impl Comparison {
         self.add_findings(found.findings, explain);
     }
 
-    fn add(&mut self, found: idempotency_lint::Comparison) {
+    fn add(&mut self, found: idempotency_check::Comparison) {
         self.add_findings(found.findings, |_| {});
 
         for error in found.allow_errors {
@@ -272,7 +272,7 @@ fn compare(
     new: File,
     old: &[PathBuf],
     baseline: Baseline<'_>,
-) -> Result<idempotency_lint::Comparison, InputError> {
+) -> Result<idempotency_check::Comparison, InputError> {
     let mut loader = RunLoader::default();
 
     compare_file(

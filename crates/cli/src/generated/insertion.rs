@@ -1,14 +1,14 @@
 //! Adds the filter to a user's bootstrap, and says what else is different in the result.
 
-use idempotency_insert::{Diagnostic, Error, Inserted, Insertion};
-use idempotency_lint::repeats;
-use idempotency_manifest::File;
+use envoy_yaml::File;
+use idempotency_add_filter::{Diagnostic, Error, Inserted, Insertion};
+use idempotency_check::repeats;
 
 use crate::exit::Failure;
 use crate::output::Output;
 
 pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Failure> {
-    idempotency_insert::insert(file, insertion).map_err(|error| failure(error, &file.name))
+    idempotency_add_filter::insert(file, insertion).map_err(|error| failure(error, &file.name))
 }
 
 /// Words an error about the user's bootstrap of this name.

@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
-use envoy_config::address::Address;
-use envoy_config::blocks::{Link, Login, Nodes, Password, Peer, Platform, Scalar, Tls, Topology};
+use envoy_templates::address::Address;
+use envoy_templates::blocks::{
+    Link, Login, Nodes, Password, Peer, Platform, Scalar, Tls, Topology,
+};
+use envoy_yaml::limits;
 use idempotency::config::RedisConfig;
-use idempotency_manifest::limits;
 use idempotency_transport::{password_flaw, read_password};
 
 pub const DEFAULT_CA: &str = "/etc/ssl/certs/ca-certificates.crt";

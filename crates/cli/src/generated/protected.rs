@@ -1,10 +1,10 @@
 //! Adds the filter to the user's bootstrap, as the section `envoy` says.
 
-use envoy_config::snippet::Entries;
-use idempotency_insert::{AdminSettings, Inserted, Insertion};
-use idempotency_lint::allowed_by_comments;
-use idempotency_manifest::File;
-use idempotency_options::{Completed, ConfigFile, EnvoySection};
+use envoy_templates::snippet::Entries;
+use envoy_yaml::File;
+use idempotency_add_filter::{AdminSettings, Inserted, Insertion};
+use idempotency_check::allowed_by_comments;
+use idempotency_settings::{Completed, ConfigFile, EnvoySection};
 
 use super::insertion::insert;
 use super::store;

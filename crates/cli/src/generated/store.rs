@@ -1,9 +1,9 @@
 //! Decides how Envoy connects to the store, from the section `envoy`.
 
-use envoy_config::address::{Address, Protocol};
-use envoy_config::blocks::{Endpoints, Nodes, Platform, Store};
+use envoy_templates::address::{Address, Protocol};
+use envoy_templates::blocks::{Endpoints, Nodes, Platform, Store};
 use idempotency::config::Config;
-use idempotency_options::{EnvoySection, envoy_address};
+use idempotency_settings::{EnvoySection, envoy_address};
 
 use crate::exit::Failure;
 use crate::generated::link::{Connection, DEFAULT_CA};

@@ -4,8 +4,8 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use idempotency_manifest::edit::Document;
-use idempotency_manifest::is_json;
+use envoy_yaml::edit::Document;
+use envoy_yaml::is_json;
 use sha2::{Digest as _, Sha256};
 
 use crate::exit::Failure;

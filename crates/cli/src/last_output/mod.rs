@@ -13,9 +13,9 @@ pub mod token;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::{File, Node, Plugin};
-use idempotency_model::envoy::{Cluster, Listener};
-use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
+use envoy_model::envoy::{Cluster, Listener};
+use envoy_yaml::{File, Node, Plugin};
+use idempotency_settings::{ConfigFile, EnvoySection, StoreSettings};
 use serde_json::Value;
 
 use self::notes::Notes;

@@ -5,9 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::{File, Manifest, Node, Plugin};
-use idempotency_model::envoy::Cluster;
-use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
+use envoy_model::envoy::Cluster;
+use envoy_yaml::{File, Manifest, Node, Plugin};
+use idempotency_settings::{ConfigFile, EnvoySection, StoreSettings};
 use serde_json::{Value, json};
 
 use crate::exit::Failure;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::{File, is_same_place};
-use idempotency_options::EnvoySection;
+use envoy_yaml::{File, is_same_place};
+use idempotency_settings::EnvoySection;
 
 use super::notes::Notes;
 use super::search::{files_for_envoy, source_in_heading};

@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::File;
-use idempotency_manifest::PROTECT_NOTES;
-use idempotency_options::EnvoySection;
+use envoy_yaml::File;
+use envoy_yaml::PROTECT_NOTES;
+use idempotency_settings::EnvoySection;
 use regex_lite::Regex;
 
 use super::notes::Notes;

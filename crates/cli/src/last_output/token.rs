@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency_options::SERVICE_TOKEN;
+use idempotency_settings::SERVICE_TOKEN;
 use idempotency_store_service::Token;
 use idempotency_transport::read_password;
 

@@ -2,8 +2,8 @@
 //! each change of the store for an error: two addresses may lead to the same data, but only the
 //! user knows, and a warning would show only once.
 
-use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_with_dump};
-use idempotency_manifest::Span;
+use envoy_yaml::Span;
+use idempotency_check::{ChangeComments, Code, Finding, Severity, compare_with_dump};
 
 use super::files::Files;
 use super::hidden_values::with_hidden_values;

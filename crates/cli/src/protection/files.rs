@@ -5,9 +5,9 @@ mod secrets;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use envoy_yaml::{File, InputError, Loaded, Node, is_same_place, limits};
 use idempotency::config::Config;
-use idempotency_manifest::{File, InputError, Loaded, Node, is_same_place, limits};
-use idempotency_options::{EnvoySection, StoreSettings};
+use idempotency_settings::{EnvoySection, StoreSettings};
 
 use crate::exit::Failure;
 use crate::generated::text::{has_content, is_one_file, sources};

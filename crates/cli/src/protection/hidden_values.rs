@@ -4,8 +4,8 @@
 //! Each gets the value that the last output has in its place. A change of such a value then still
 //! differs from the dump.
 
+use envoy_yaml::{File, Node};
 use idempotency::config::camel_case;
-use idempotency_manifest::{File, Node};
 use regex_lite::Regex;
 use serde_json::Value;
 

@@ -1,9 +1,9 @@
 //! The findings that the last output had already. `protect` only warns of those, because a refusal
 //! would keep a working gateway from its next start.
 
-use idempotency_insert::discovered_listeners;
-use idempotency_lint::{Code, Finding, findings};
-use idempotency_options::EnvoySection;
+use idempotency_add_filter::discovered_listeners;
+use idempotency_check::{Code, Finding, findings};
+use idempotency_settings::EnvoySection;
 
 use super::files::Last;
 

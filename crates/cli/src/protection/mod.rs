@@ -11,10 +11,10 @@ pub mod reported;
 
 use std::path::Path;
 
-use idempotency_insert::Inserted;
-use idempotency_lint::{Finding, allowed_by_comments};
-use idempotency_manifest::Node;
-use idempotency_options::{Completed, ConfigFile, EnvoySection};
+use envoy_yaml::Node;
+use idempotency_add_filter::Inserted;
+use idempotency_check::{Finding, allowed_by_comments};
+use idempotency_settings::{Completed, ConfigFile, EnvoySection};
 
 use self::files::Files;
 use self::known::Known;

@@ -1,6 +1,6 @@
 //! Checks the file with the store's password, which Envoy reads differently than the command.
 
-use idempotency_options::EnvoySection;
+use idempotency_settings::EnvoySection;
 
 use crate::exit::Failure;
 use crate::generated::link;

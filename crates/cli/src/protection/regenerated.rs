@@ -4,8 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use idempotency_lint::{Code, Finding, Severity};
-use idempotency_options::ConfigFile;
+use idempotency_check::{Code, Finding, Severity};
+use idempotency_settings::ConfigFile;
 
 use super::Inputs;
 use super::comparison::{check_unnamed_store, compare};

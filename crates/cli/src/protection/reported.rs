@@ -4,8 +4,8 @@
 
 use std::collections::HashMap;
 
-use idempotency_insert::Diagnostic;
-use idempotency_manifest::File;
+use envoy_yaml::File;
+use idempotency_add_filter::Diagnostic;
 
 use crate::generated::text::short_digest;
 

@@ -99,7 +99,7 @@ impl Args {
         let Some(file) = &self.body else {
             return Ok(self.data.clone().map(String::into_bytes));
         };
-        let read = idempotency_manifest::limits::read(file);
+        let read = envoy_yaml::limits::read(file);
         read.map(Some)
             .map_err(|failure| Failure::usage(format!("--body: {failure}")))
     }

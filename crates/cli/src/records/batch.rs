@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency_manifest::limits::{self, Limit, MAX_VALUES};
+use envoy_yaml::limits::{self, Limit, MAX_VALUES};
 
 use super::name::RecordName;
 use super::row::{self, GivenName, LOGGED_ID_LEN, Unreadable};

@@ -6,10 +6,10 @@
 
 use std::path::PathBuf;
 
+use envoy_model::envoy::{Address, Cluster, DataSource, Listener};
+use envoy_yaml::{File, Loaded, Manifest, Node};
 use idempotency::config::{RedisConfig, ServerConfig};
-use idempotency_manifest::{File, Loaded, Manifest, Node};
-use idempotency_model::envoy::{Address, Cluster, DataSource, Listener};
-use idempotency_options::{Client, ConfigFile, Given, Settings, Store, StoreArgs, StoreOptions};
+use idempotency_settings::{Client, ConfigFile, Given, Settings, Store, StoreArgs, StoreOptions};
 
 use crate::exit::Failure;
 use crate::last_output::notes::Notes;

@@ -4,15 +4,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use envoy_yaml::File;
 use idempotency::config::{Config, ConfigWarning, DEFAULT_KEY_PREFIX, RedisConfig};
 use idempotency::record::encryption::Protection;
-use idempotency_manifest::File;
-use idempotency_options::{
-    Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration,
-};
 use idempotency_records::scan::bare_id;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
+use idempotency_settings::{
+    Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration,
+};
 
 use super::envoy_file::{self, STORE_OPTION};
 use super::name::RecordName;

@@ -5,10 +5,10 @@
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use envoy_yaml::File;
 use idempotency::config::{Mode, ProtectConfig, RedisConfig, Rule, Scope};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::label;
-use idempotency_manifest::File;
 use idempotency_records::locate::{CallerValues, ValueKind, caller_parts, part_name};
 use idempotency_records::scan::{Selection, pasted, shortened};
 

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use idempotency_admin::Admin;
-use idempotency_admin::address::Address;
-use idempotency_manifest::{File, FileKind, Manifest, Node};
-use idempotency_model::envoy;
+use envoy_admin::Admin;
+use envoy_admin::address::Address;
+use envoy_model::envoy;
+use envoy_yaml::{File, FileKind, Manifest, Node};
 
 use super::on_this_machine;
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use idempotency_admin::http;
-use idempotency_options::Store;
+use envoy_admin::http;
+use idempotency_settings::Store;
 use idempotency_store_service::{STORE_DIGEST_HEADER, STORE_PATH};
 use reqwest::redirect;
 use sha2::{Digest as _, Sha256};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use envoy_config::admin_address::AdminAddress;
+use envoy_templates::admin_address::AdminAddress;
 use url::Url;
 
 /// A busy Envoy with a large configuration needs several seconds to print it.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use idempotency_model::envoy::canonical_stats_name;
+use envoy_model::envoy::canonical_stats_name;
 
 /// Counters and gauges, by the names that every version of Envoy agrees on.
 #[derive(Clone)]

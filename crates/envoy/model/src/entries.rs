@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use crate::gateway::{GrpcRoute, Route, RouteRule, RuleMatch, effective_hostnames};
 use crate::istio::{VirtualMatch, VirtualRoute, VirtualService};

@@ -1,7 +1,7 @@
 //! The execution listeners that a plugin configuration names.
 
+use envoy_yaml::Manifest;
 use idempotency::config::{Condition, Config};
-use idempotency_manifest::Manifest;
 
 use super::envoy::{Address, Cluster, ConnectionManager, Listener};
 

@@ -1,7 +1,7 @@
 //! Decides whether the route that a mesh makes of a resource can send a claimed request twice.
 //! `validate` reports each [`MeshRisk`].
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 use crate::entries::{RouteEntry, Source};
 use crate::envoy::{GuardGap, RATE_LIMITED, RetryFields, SAFE_RETRIES, names_retry_header};

@@ -1,6 +1,6 @@
 //! How a route of a mesh changes the path of a request.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 /// A rewrite of the path. It takes effect in the router, behind the filter.
 #[derive(Clone, Copy)]

@@ -6,7 +6,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use idempotency::clock::Timestamp;
-use idempotency_native_store::lock;
+use idempotency_native_table::lock;
 
 /// The process's monotonic clock, for all workers.
 #[allow(

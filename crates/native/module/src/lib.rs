@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The library makes all decisions, as in the Wasm module: see [`idempotency::worker`]. The table
-//! and the Redis client need no Envoy, and are in `idempotency_native_store` and
+//! and the Redis client need no Envoy, and are in `idempotency_native_table` and
 //! `idempotency_redis_client`.
 
 #![deny(clippy::undocumented_unsafe_blocks)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use idempotency::worker::host::CalloutId;
-use idempotency_native_store::lock;
+use idempotency_native_table::lock;
 
 use crate::abi::{self, Config};
 use crate::answer::{Answer, Inbox as _, Response};

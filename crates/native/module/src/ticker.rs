@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
-use idempotency_native_store::lock;
+use idempotency_native_table::lock;
 
 use crate::clock::{TICKER, now};
 use crate::worker_cell::WorkerCell;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use idempotency::config::Config;
 use idempotency::worker::Worker;
 use idempotency::worker::host::CalloutId;
-use idempotency_native_store::lock;
+use idempotency_native_table::lock;
 
 use crate::answer::{Answer, Inbox};
 use crate::clock::Pace;

@@ -17,7 +17,7 @@ use idempotency::config::{MIN_BYTES_PER_RECORD, SharedDataConfig, WhenFull};
 use idempotency::record::codec::EMPTY;
 use idempotency::request::caller::Caller;
 use idempotency::store::{ClaimReply, Store as _, Write, WriteReply};
-use idempotency_native_store::table::TableStore;
+use idempotency_native_table::table::TableStore;
 use simulation::contract::operation::{self, Operation, Reply, at, claim, complete};
 
 const KEYS: u64 = 1_000_000;

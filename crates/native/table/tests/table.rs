@@ -21,7 +21,7 @@ use idempotency::record::{ClaimTerms, Owner};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
-use idempotency_native_store::table::TableStore;
+use idempotency_native_table::table::TableStore;
 use simulation::contract::callers;
 use simulation::contract::operation::{Reply, at, claim, complete, response};
 use simulation::contract::suite::{self, Subject};

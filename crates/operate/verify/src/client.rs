@@ -96,7 +96,7 @@ fn identity(transfer: &Transfer) -> Result<Option<Identity>, String> {
 /// Reads the file that an option names. The error leaves out the file's name, since curl lets a
 /// password follow it.
 fn read_option_file(option: &str, file: &str) -> Result<Vec<u8>, String> {
-    idempotency_manifest::limits::read_as(option, file.as_ref()).map_err(|error| error.0)
+    envoy_yaml::limits::read_as(option, file.as_ref()).map_err(|error| error.0)
 }
 
 /// Parses a value of `--resolve`: `HOST:PORT:ADDRESS`, with one address or several.

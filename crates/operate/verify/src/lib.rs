@@ -37,8 +37,8 @@ mod timed_body;
 
 use std::time::Duration;
 
+use envoy_yaml::InputError;
 use idempotency::config::Config;
-use idempotency_manifest::InputError;
 use reqwest::header::HeaderName;
 
 use crate::checks::ExecutionDetectors;

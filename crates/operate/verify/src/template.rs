@@ -3,9 +3,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use envoy_yaml::limits::{self, Limit};
 use idempotency::config::{Config, Rule};
 use idempotency::request::key_sources::places;
-use idempotency_manifest::limits::{self, Limit};
 use reqwest::header::{self, HeaderValue};
 use reqwest::{Method, Url};
 

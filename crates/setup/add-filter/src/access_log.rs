@@ -4,9 +4,9 @@
 //! execution ends after its client has left. The listener for clients then skips a request only if
 //! it has answered with the execution's own response, which proves that the other line exists.
 
-use envoy_config::snippet::{Entries, has_direct_rule};
-use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::meaning::Hop;
+use envoy_model::meaning::Hop;
+use envoy_templates::snippet::{Entries, has_direct_rule};
+use envoy_yaml::edit::{EditError, Part};
 
 use crate::diagnostic::Diagnostic;
 

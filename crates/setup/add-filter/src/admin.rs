@@ -1,10 +1,10 @@
 //! Adds the admin interface and the admin layer of the runtime, where they are asked for.
 
-use envoy_config::admin_address::AdminAddress;
-use envoy_config::blocks::Scalar;
-use idempotency_manifest::Manifest;
-use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::Address;
+use envoy_model::envoy::Address;
+use envoy_templates::admin_address::AdminAddress;
+use envoy_templates::blocks::Scalar;
+use envoy_yaml::Manifest;
+use envoy_yaml::edit::{EditError, Part};
 
 use crate::diagnostic::Diagnostic;
 use crate::notices::Notices;

@@ -1,9 +1,9 @@
 //! Warns where the result protects less than it could, although `validate` accepts it.
 
+use envoy_model::envoy::{ConnectionManager, RouteTable};
+use envoy_yaml::{File, Manifest, Node};
 use idempotency::config::{Config, OnAbandoned};
-use idempotency_lint::{Code, Finding, group_by_retry};
-use idempotency_manifest::{File, Manifest, Node};
-use idempotency_model::envoy::{ConnectionManager, RouteTable};
+use idempotency_check::{Code, Finding, group_by_retry};
 
 use crate::diagnostic::Diagnostic;
 use crate::warnings::{Harm, Warnings};

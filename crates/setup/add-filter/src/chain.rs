@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::blocks::{Gate, Passes, Pinning, SkipList, Uncovered};
-use envoy_config::scope_parts;
-use envoy_config::snippet::Entries;
+use envoy_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, MoveTo};
+use envoy_model::meaning::is_movable_limit;
+use envoy_templates::blocks::{Gate, Passes, Pinning, SkipList, Uncovered};
+use envoy_templates::scope_parts;
+use envoy_templates::snippet::Entries;
+use envoy_yaml::InputError;
+use envoy_yaml::edit::{Part, parse_linked_items};
 use idempotency::config::{Config, Rule, ScopePart};
-use idempotency_manifest::InputError;
-use idempotency_manifest::edit::{Part, parse_linked_items};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, MoveTo};
-use idempotency_model::meaning::is_movable_limit;
 use serde_json::{Map, Value, json};
 
 use crate::detachment::{Inputs, has_room_for_condition};

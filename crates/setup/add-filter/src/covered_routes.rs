@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::scope_parts;
+use envoy_model::meaning::TokenDemand;
+use envoy_model::paths::cluster_choice::choosing_headers;
+use envoy_model::paths::overlap::RuleSet;
+use envoy_templates::scope_parts;
+use envoy_yaml::File;
 use idempotency::config::{Config, ScopePart};
-use idempotency_manifest::File;
-use idempotency_model::meaning::TokenDemand;
-use idempotency_model::paths::cluster_choice::choosing_headers;
-use idempotency_model::paths::overlap::RuleSet;
 
 use crate::diagnostic::Error;
 use crate::{listeners, source};

@@ -6,15 +6,13 @@
 
 use std::collections::{HashMap, HashSet};
 
-use envoy_config::snippet::has_direct_rule;
+use envoy_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, RouteIds, RouteTable};
+use envoy_model::meaning::{Difference, Hop, RouteChecker, Routing};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table::{self, RoutePosition, VisitedRoute};
+use envoy_templates::snippet::has_direct_rule;
+use envoy_yaml::{Manifest, Span};
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Manifest, Span};
-use idempotency_model::envoy::{
-    ConnectionManager, FilterPosition, HttpFilter, RouteIds, RouteTable,
-};
-use idempotency_model::meaning::{Difference, Hop, RouteChecker, Routing};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, RoutePosition, VisitedRoute};
 use serde_json::Value;
 
 /// The decision for one connection manager.

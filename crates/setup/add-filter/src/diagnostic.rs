@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use idempotency_manifest::edit::EditError;
-use idempotency_manifest::{InputError, Span};
+use envoy_yaml::edit::EditError;
+use envoy_yaml::{InputError, Span};
 use serde::Serialize;
 
 /// The field names are those of the `--json` output.

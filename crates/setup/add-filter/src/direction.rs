@@ -1,8 +1,8 @@
 //! Marks the listener for clients as `INBOUND`, because a drain closes only such listeners.
 
-use idempotency_manifest::Manifest;
-use idempotency_manifest::edit::Part;
-use idempotency_model::envoy::{ConnectionManager, Listener};
+use envoy_model::envoy::{ConnectionManager, Listener};
+use envoy_yaml::Manifest;
+use envoy_yaml::edit::Part;
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::listeners::{describe_all, lds_source};

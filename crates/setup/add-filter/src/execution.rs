@@ -1,11 +1,11 @@
 //! Makes the execution listeners, through which the filter sends detached requests to the service.
 //! Connection managers share one only if their `Copies` are equal.
 
-use envoy_config::blocks::{
+use envoy_templates::blocks::{
     self, Execution, LogFormat, RetryGuard, TableIdFilter, Tracing, UnknownIdMapper,
 };
-use envoy_config::snippet::Entries;
-use idempotency_manifest::edit::{Document, EditError, Part};
+use envoy_templates::snippet::Entries;
+use envoy_yaml::edit::{Document, EditError, Part};
 
 use crate::access_log::LOGS;
 use crate::chain::FILTERS;

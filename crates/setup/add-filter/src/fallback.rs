@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
+use envoy_model::meaning::Difference;
+use envoy_yaml::{InputError, Loaded};
 use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, Rule};
-use idempotency_lint::describe_retries;
-use idempotency_manifest::{InputError, Loaded};
-use idempotency_model::meaning::Difference;
+use idempotency_check::describe_retries;
 use serde_json::{Map, Value};
 
 use crate::detachment::{Fallback, Inputs};

@@ -3,9 +3,9 @@
 
 use std::fmt::Display;
 
-use envoy_config::blocks::{Gate, GuardFilter, Passes, RetryGuard};
+use envoy_templates::blocks::{Gate, GuardFilter, Passes, RetryGuard};
+use envoy_yaml::edit::{EditError, Part};
 use idempotency::http::retry_guard::{GUARDED, NAMESPACE};
-use idempotency_manifest::edit::{EditError, Part};
 
 use crate::chain::FILTERS;
 use crate::metadata::{self, field_or_empty};

@@ -1,8 +1,8 @@
 //! Decides which routers of a connection manager and its execution listener need the retry guard.
 
+use envoy_model::envoy::{Cluster, GuardNeed, RouteAction};
+use envoy_model::paths::route_table;
 use idempotency::config::Config;
-use idempotency_model::envoy::{Cluster, GuardNeed, RouteAction};
-use idempotency_model::paths::route_table;
 
 use crate::detachment::{Detachment, Inputs};
 use crate::listeners::is_in_bootstrap;

@@ -58,12 +58,12 @@ mod validation;
 mod waiting;
 mod warnings;
 
-use envoy_config::blocks::Store;
-use envoy_config::snippet::Entries;
-use idempotency_lint::{Code, Finding, is_allowed};
-use idempotency_manifest::edit::Document;
-use idempotency_manifest::{File, Loaded, Node};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition};
+use envoy_model::envoy::{ConnectionManager, FilterPosition};
+use envoy_templates::blocks::Store;
+use envoy_templates::snippet::Entries;
+use envoy_yaml::edit::Document;
+use envoy_yaml::{File, Loaded, Node};
+use idempotency_check::{Code, Finding, is_allowed};
 
 pub use self::admin::AdminSettings;
 pub use self::advice::discovered_listeners;

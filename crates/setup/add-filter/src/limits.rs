@@ -1,10 +1,10 @@
 //! Raises the buffers and the idle timeout of a listener, where they are too low for the rules.
 
-use envoy_config::snippet::{idle_timeout, longest_silence};
-use envoy_config::{buffer_limit, largest_body};
+use envoy_model::envoy::{ConnectionManager, Field};
+use envoy_templates::snippet::{idle_timeout, longest_silence};
+use envoy_templates::{buffer_limit, largest_body};
+use envoy_yaml::edit::Part;
 use idempotency::config::Config;
-use idempotency_manifest::edit::Part;
-use idempotency_model::envoy::{ConnectionManager, Field};
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 

@@ -1,8 +1,8 @@
 //! Chooses the connection managers that get the filter.
 
-use idempotency_manifest::edit::Part;
-use idempotency_manifest::{Host, Manifest};
-use idempotency_model::envoy::{ConnectionManager, Listener};
+use envoy_model::envoy::{ConnectionManager, Listener};
+use envoy_yaml::edit::Part;
+use envoy_yaml::{Host, Manifest};
 
 use crate::diagnostic::{Diagnostic, Error};
 

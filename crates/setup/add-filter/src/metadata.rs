@@ -1,6 +1,6 @@
 //! Writes into the metadata of a route or a cluster.
 
-use idempotency_manifest::edit::{EditError, Part};
+use envoy_yaml::edit::{EditError, Part};
 
 /// Sets a namespace of the part's `filter_metadata` to this YAML.
 pub fn set(part: &mut Part, namespace: &str, yaml: &str) -> Result<(), EditError> {

@@ -1,6 +1,6 @@
 //! Refuses a bootstrap that was written for an Envoy that is too old for the filter.
 
-use idempotency_manifest::{Manifest, Node};
+use envoy_yaml::{Manifest, Node};
 
 use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_in_bootstrap;

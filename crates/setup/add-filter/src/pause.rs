@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use envoy_config::blocks::{PauseRoute, PausedRequests};
+use envoy_model::envoy::{Cluster, RouteAction};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_templates::blocks::{PauseRoute, PausedRequests};
+use envoy_yaml::Manifest;
+use envoy_yaml::edit::{EditError, Part};
 use idempotency::config::Rule;
-use idempotency_manifest::Manifest;
-use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::{Cluster, RouteAction};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use crate::detachment::{Detachment, Inputs, may_take_any_route};
 use crate::pinning::{HOSTS, ROUTES, cluster_names};

@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
-use envoy_config::blocks::Pinning;
-use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::RouteCondition;
-use idempotency_model::meaning::Hop;
+use envoy_model::envoy::RouteCondition;
+use envoy_model::meaning::Hop;
+use envoy_templates::blocks::Pinning;
+use envoy_yaml::edit::{EditError, Part};
 use serde_json::json;
 
 use crate::detachment::PinnedRoute;

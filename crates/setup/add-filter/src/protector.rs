@@ -1,10 +1,10 @@
 //! Takes each connection manager through the steps that add the filter to it.
 
-use envoy_config::blocks::{Pinning, TableIdFilter, Tracing, covers_custom_method};
-use envoy_config::snippet::Entries;
-use idempotency_manifest::Node;
-use idempotency_manifest::edit::Part;
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, RouteIds};
+use envoy_model::envoy::{ConnectionManager, FilterPosition, RouteIds};
+use envoy_templates::blocks::{Pinning, TableIdFilter, Tracing, covers_custom_method};
+use envoy_templates::snippet::Entries;
+use envoy_yaml::Node;
+use envoy_yaml::edit::Part;
 
 use crate::chain::{self, Detached};
 use crate::detachment::{Detachment, Inputs};

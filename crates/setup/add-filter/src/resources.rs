@@ -4,10 +4,10 @@ pub mod breakers;
 mod overload;
 pub mod runtime;
 
-use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
-use idempotency_manifest::PROTECT_NOTES;
-use idempotency_manifest::edit::{Document, EditError, Part};
-use idempotency_manifest::{Manifest, NodeAtPath, Span};
+use envoy_templates::blocks::{INTERNAL_LISTENERS, Store};
+use envoy_yaml::PROTECT_NOTES;
+use envoy_yaml::edit::{Document, EditError, Part};
+use envoy_yaml::{Manifest, NodeAtPath, Span};
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::ExecutionParts;

@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use envoy_config::largest_body;
-use idempotency::config::{Config, Mode, PathMatcher, Rule};
-use idempotency_lint::{Code, describe_retry};
-use idempotency_manifest::{Manifest, Span};
-use idempotency_model::envoy::{
+use envoy_model::envoy::{
     ConnectionManager, FilterPosition, GuardGap, HttpFilter, Mechanism, RefusedStreams, Risk,
     RouteAction, RouteLevel, RouteRetries, safe_part_of,
 };
-use idempotency_model::meaning::Effects;
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, RoutePosition, VisitedRoute};
+use envoy_model::meaning::Effects;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table::{self, RoutePosition, VisitedRoute};
+use envoy_templates::largest_body;
+use envoy_yaml::{Manifest, Span};
+use idempotency::config::{Config, Mode, PathMatcher, Rule};
+use idempotency_check::{Code, describe_retry};
 
 use crate::detachment::Detachment;
 use crate::guard_plan::Guarded;

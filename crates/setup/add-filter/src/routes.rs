@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::blocks::Seconds;
-use envoy_config::{buffer_limit, route_timeout};
+use envoy_model::envoy::{RETRY_FIELDS, RouteLevel, SAFE_RETRIES};
+use envoy_model::paths::keyed::KeyedMethods;
+use envoy_model::paths::route_table::RoutePosition;
+use envoy_templates::blocks::Seconds;
+use envoy_templates::{buffer_limit, route_timeout};
+use envoy_yaml::Span;
+use envoy_yaml::edit::Part;
 use idempotency::config::{Config, Mode, SAFE_METHODS, shown};
-use idempotency_manifest::Span;
-use idempotency_manifest::edit::Part;
-use idempotency_model::envoy::{RETRY_FIELDS, RouteLevel, SAFE_RETRIES};
-use idempotency_model::paths::keyed::KeyedMethods;
-use idempotency_model::paths::route_table::RoutePosition;
 use serde_json::json;
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};

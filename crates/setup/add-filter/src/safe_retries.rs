@@ -3,8 +3,8 @@
 //! This ignores the rules' modes: after an update to shadow mode, open connections still send
 //! claimed requests to the new execution listener.
 
-use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::{RETRY_FIELDS, RetryFields, TRY_LIMITS, safe_part_of};
+use envoy_model::envoy::{RETRY_FIELDS, RetryFields, TRY_LIMITS, safe_part_of};
+use envoy_yaml::edit::{EditError, Part};
 
 pub const RETRY_POLICY: &str = RETRY_FIELDS.policy;
 pub const NO_RETRIES: &str = "{ num_retries: 0 }";

@@ -1,9 +1,9 @@
 //! Changes and prints the settings of a plugin configuration, which a user may also write in camel
 //! case.
 
+use envoy_yaml::Node;
+use envoy_yaml::edit::{Document, EditError};
 use idempotency::config::camel_case;
-use idempotency_manifest::Node;
-use idempotency_manifest::edit::{Document, EditError};
 use serde_json::{Map, Value, json};
 
 pub fn set(settings: &mut Map<String, Value>, name: &str, value: Value) {

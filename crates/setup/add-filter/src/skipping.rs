@@ -1,11 +1,11 @@
 //! Decides which requests of a connection manager skip our filters.
 
-use envoy_config::blocks::Uncovered;
+use envoy_model::envoy::{ConnectionManager, FilterPosition};
+use envoy_model::meaning::{Change, Effects};
+use envoy_model::paths::route_table::{self, VisitedRoute};
+use envoy_templates::blocks::Uncovered;
+use envoy_yaml::edit::{EditError, Part};
 use idempotency::http::header_names::REMOVED;
-use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition};
-use idempotency_model::meaning::{Change, Effects};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use crate::detachment::Inputs;
 

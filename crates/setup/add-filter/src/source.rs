@@ -1,10 +1,10 @@
 //! The user's file, as far as Envoy reads it.
 
+use envoy_model::envoy::ConnectionManager;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::{File, FileKind, InputError};
 use idempotency::config::Config;
-use idempotency_manifest::{File, FileKind, InputError};
-use idempotency_model::envoy::ConnectionManager;
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use crate::diagnostic::{Diagnostic, Error};
 use crate::listeners::DYNAMIC_LISTENER_ADVICE;

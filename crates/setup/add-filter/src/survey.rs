@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{File, Node};
-use idempotency_model::envoy::{Address, ConnectionManager};
+use envoy_model::envoy::{Address, ConnectionManager};
+use envoy_yaml::{File, Node};
 
 use crate::diagnostic::Error;
 use crate::{listeners, obsolete, source};

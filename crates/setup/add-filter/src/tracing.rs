@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::blocks::Tracing;
-use envoy_config::snippet::has_direct_rule;
+use envoy_templates::blocks::Tracing;
+use envoy_templates::snippet::has_direct_rule;
 use idempotency::config::Config;
 
 use crate::detachment::Detachment;

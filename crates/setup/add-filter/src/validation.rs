@@ -1,9 +1,9 @@
 //! Validates the result, and words the findings for the user's own file.
 
+use envoy_yaml::edit::Printed;
+use envoy_yaml::{File, Node, Set, Span};
 use idempotency::config::buffer_warning;
-use idempotency_lint::{Code, Finding, Severity, findings_in, is_allowed};
-use idempotency_manifest::edit::Printed;
-use idempotency_manifest::{File, Node, Set, Span};
+use idempotency_check::{Code, Finding, Severity, findings_in, is_allowed};
 
 use crate::diagnostic::{self, Diagnostic, Error};
 use crate::listeners::is_in_bootstrap;

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use envoy_model::envoy::{Cluster, ConnectionManager, Route};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::edit::Part;
+use envoy_yaml::{File, Manifest};
 use idempotency::config::Config;
 use idempotency::http::probe_mark::{NAMESPACE, SKIP};
-use idempotency_manifest::edit::Part;
-use idempotency_manifest::{File, Manifest};
-use idempotency_model::envoy::{Cluster, ConnectionManager, Route};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use crate::detachment::Inputs;
 use crate::diagnostic::{Diagnostic, Error, require_editable};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency_lint::Code;
+use idempotency_check::Code;
 
 use crate::diagnostic::Diagnostic;
 

@@ -4,10 +4,10 @@
 //! Say that `filter.yaml` has a `WasmPlugin` that loads the filter, and `routes.yaml` a
 //! `VirtualService` with `retryOn: 5xx`. [`validate`] takes these steps:
 //!
-//! 1. [`idempotency_manifest`] reads the files as one set. Both have Kubernetes resources, so they
+//! 1. [`envoy_yaml`] reads the files as one set. Both have Kubernetes resources, so they
 //!    form one group, whose manifest lists its filters, routes and other parts.
 //! 2. `loader` gives the plugin configuration to the filter's own loader.
-//! 3. The rules in `rules/` look at the manifest through [`idempotency_model`]. These are checks,
+//! 3. The rules in `rules/` look at the manifest through [`envoy_model`]. These are checks,
 //!    not the `rules` of a plugin configuration. One of them asks the model whether the route takes
 //!    requests that the filter covers.
 //! 4. It does, so the rule adds a finding to the group's report: an error with the [`Code`]
@@ -27,7 +27,7 @@ mod unfilled;
 
 use std::path::PathBuf;
 
-use idempotency_manifest::{File, Group, InputError, Lookup, Set, is_same_place};
+use envoy_yaml::{File, Group, InputError, Lookup, Set, is_same_place};
 
 use crate::report::Report;
 use crate::report::outcome::Outcome;

@@ -3,8 +3,8 @@
 //! A bare configuration is a file with no Envoy around it. `idempotency run` completes such a file
 //! into the configuration that the filter gets.
 
+use envoy_yaml::{File, Filter, Group, Plugin, Set};
 use idempotency::config::{self, Config, ConfigError, ConfigErrors, ConfigWarning};
-use idempotency_manifest::{File, Filter, Group, Plugin, Set};
 
 use crate::codes::Code;
 use crate::report::{FilterSummary, Finding, Report};

@@ -3,7 +3,7 @@
 //! Only a database's driver can parse its address, so the caller compares the addresses, and the
 //! linter needs no driver.
 
-use idempotency_manifest::Plugin;
+use envoy_yaml::Plugin;
 
 /// Compares the stores of an old and a new configuration. Returns `None` unless both name a valid
 /// one.

@@ -1,6 +1,6 @@
 //! Suggests the name that was probably meant.
 
-use idempotency_manifest::nearest_name;
+use envoy_yaml::nearest_name;
 
 /// Suggests a similar name, if there is one: ` (did you mean redis-link?)`.
 pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {

@@ -1,7 +1,7 @@
 //! Refuses a template whose variables nobody has filled in. Envoy would take `${API_KEY}` for the
 //! key, so that whoever sends this text gets in.
 
-use idempotency_manifest::{File, InputError, Node, Span};
+use envoy_yaml::{File, InputError, Node, Span};
 
 use crate::codes::Code;
 use crate::report::acceptance::accepting_comment;

@@ -1,5 +1,5 @@
 //! Reads the entries of Envoy's access log, whose format is in `templates/run/access-log.yaml` of
-//! the crate `envoy-config`.
+//! the crate `envoy-templates`.
 
 use idempotency::response::replay::EXECUTED;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! What `run` says once, at the first request that shows that a setting is missing.
 
-use envoy_config::run::Trust;
+use envoy_templates::run::Trust;
 use idempotency::config::{Config, Rule, Scope, ScopePart};
 
 use crate::access_log::AccessLogEntry;

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use envoy_config::buffer_limit;
-use envoy_config::starter::TWIN_SUFFIX;
+use envoy_templates::buffer_limit;
+use envoy_templates::starter::TWIN_SUFFIX;
 use idempotency::config::Config;
-use idempotency_lint::change::{self, Change, Deployment, Kind, Version};
-use idempotency_options::metadata_key;
+use idempotency_check::change::{self, Change, Deployment, Kind, Version};
+use idempotency_settings::metadata_key;
 
 /// The replaced configurations whose records may still exist, also those of a rule that has been
 /// off or absent since.

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 
+use envoy_admin::{Admin, Stats};
 use idempotency::config;
-use idempotency_admin::{Admin, Stats};
 use idempotency_console::{Listener, Options};
 use idempotency_records::audit::WriteAudit;
 use tokio::sync::oneshot;

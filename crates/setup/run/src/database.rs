@@ -35,7 +35,7 @@ impl Database {
     /// Opens the database, or creates it if its address has never had one. `settings` is the
     /// configuration file, if there is one.
     pub(crate) fn open(
-        options: &idempotency_options::Database,
+        options: &idempotency_settings::Database,
         settings: Option<&Path>,
     ) -> Result<Self, Error> {
         let location = options.location.clone();

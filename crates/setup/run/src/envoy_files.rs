@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use envoy_config::run::{self, Jwt, Keys, Paths, Run};
-use idempotency_options::{metadata_key, read_key_set};
+use envoy_templates::run::{self, Jwt, Keys, Paths, Run};
 use idempotency_records::session::PASSWORD;
+use idempotency_settings::{metadata_key, read_key_set};
 use serde_json::{Map, Value};
 
 use crate::error::Error;

@@ -1,6 +1,6 @@
 //! Why the runner can't start, can't apply a change, or didn't stop in order.
 
-use idempotency_manifest::InputError;
+use envoy_yaml::InputError;
 use idempotency_sql_store as sql;
 
 /// An error of the runner. Its message is for the user, and says what to do.

@@ -4,9 +4,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use envoy_config::address::Address;
+use envoy_admin::drain::Report;
+use envoy_templates::address::Address;
 use idempotency::config::Config;
-use idempotency_admin::drain::Report;
 use idempotency_records::audit::WriteAudit;
 use idempotency_settle::Endpoint;
 

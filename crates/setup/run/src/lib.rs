@@ -53,9 +53,9 @@ pub mod store_findings;
 mod supervisor;
 mod watch;
 
+use envoy_admin::Admin;
 use idempotency::config::Config;
-use idempotency_admin::Admin;
-use idempotency_options::{RedisLogin, Settings, Store};
+use idempotency_settings::{RedisLogin, Settings, Store};
 
 pub use crate::access_log::{Contact, Request};
 use crate::console::ReservedConsole;

@@ -4,9 +4,9 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use envoy_config::address::Address;
-use idempotency_admin::Admin;
-use idempotency_admin::address::Address as AdminAddress;
+use envoy_admin::Admin;
+use envoy_admin::address::Address as AdminAddress;
+use envoy_templates::address::Address;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 

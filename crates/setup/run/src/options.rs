@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use idempotency_lint::Code;
-use idempotency_manifest::File;
-use idempotency_options::{Database, Proxy, Settings, Store};
+use envoy_yaml::File;
+use idempotency_check::Code;
+use idempotency_settings::{Database, Proxy, Settings, Store};
 
 pub struct Options {
     pub settings: Settings,

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use envoy_config::defaults::TIMEOUT;
-use envoy_config::max_client_wait;
-use envoy_config::run::{ForwardedKey, HiddenHeader};
+use envoy_templates::defaults::TIMEOUT;
+use envoy_templates::max_client_wait;
+use envoy_templates::run::{ForwardedKey, HiddenHeader};
+use envoy_yaml::{File, Node};
 use idempotency::config::{Config, ConfigWarning, InFlight};
-use idempotency_lint::{
+use idempotency_check::{
     Code, allowed_by_comments, allowed_warnings, check_filled_in, is_allowed, rule_warnings,
     run_warnings,
 };
-use idempotency_manifest::{File, Node};
-use idempotency_options::Completed;
+use idempotency_settings::Completed;
 
 use crate::Setup;
 use crate::error::Error;

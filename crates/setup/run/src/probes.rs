@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use envoy_admin::Admin;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
-use idempotency_admin::Admin;
 use idempotency_settle::{Metrics, PROMETHEUS};
 use idempotency_store_service::{HealthSource, serve_probes};
 use reqwest::Method;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use idempotency_options::{Database, InvalidOption};
 use idempotency_records::store::Store;
+use idempotency_settings::{Database, InvalidOption};
 
 use crate::error::Error;
 use crate::plugin::Plugin;

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::address::Address;
+use envoy_templates::address::Address;
 use idempotency::config::DEFAULT_KEY_PREFIX;
 use idempotency::store::redis::eviction::Eviction;
 use idempotency::store::redis::version::{TOO_OLD, ignores_min_replicas};
-use idempotency_lint::Finding;
-use idempotency_options::RedisLogin;
+use idempotency_check::Finding;
 use idempotency_records::session::{Node, Session, Store};
 use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 use idempotency_redis_client::{Certificates, Role};
+use idempotency_settings::RedisLogin;
 
 use crate::error::Error;
 use crate::store_findings;
@@ -222,7 +222,7 @@ fn find_losses(node: &mut Node, memory: &Info) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use envoy_config::address::Protocol;
+    use envoy_templates::address::Protocol;
     use idempotency_redis_client::endpoint::parse_shards;
     use redis::{IntoConnectionInfo as _, Value};
 

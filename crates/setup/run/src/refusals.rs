@@ -1,7 +1,7 @@
 //! The two reasons for which `run` doesn't serve until the user accepts them: a Redis that can lose
 //! records, and a changed scope.
 
-use idempotency_lint::{Code, Finding, allowed_by_comments, how_to_accept, is_allowed};
+use idempotency_check::{Code, Finding, allowed_by_comments, how_to_accept, is_allowed};
 
 use crate::error::Error;
 use crate::journal::Journal;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use idempotency::store::redis::eviction::{Eviction, WITHOUT_AOF, WITHOUT_AOF_REMEDY};
-use idempotency_lint::{Code, Finding};
+use idempotency_check::{Code, Finding};
 use idempotency_sql_store::{
     ASYNCHRONOUS_STANDBYS, ASYNCHRONOUS_STANDBYS_REMEDY, Location, Standbys,
 };

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::limits::read;
+use envoy_yaml::limits::read;
 
 /// For how many polls a new content must stay the same, so that a file that is being written is not
 /// used.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use envoy_config::address::{Address, NO_OPTIONS, Protocol};
+use envoy_templates::address::{Address, NO_OPTIONS, Protocol};
 use idempotency_records::session::PASSWORD as REDIS_PASSWORD;
 use idempotency_redis_client::RedisUrl;
 use idempotency_sql_store::{Location, PASSWORD};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use envoy_config::run::{Certificate, Keys};
+use envoy_templates::run::{Certificate, Keys};
 use idempotency_transport::file::{FileError, read_text};
 use idempotency_transport::tls::{check_for_envoy, provider, read_certificates, read_private_key};
 use serde_json::Value;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use envoy_yaml::{File, InputError, Node, Plugin};
 use idempotency::config::{ConfigError, ConfigWarning};
-use idempotency_manifest::{File, InputError, Node, Plugin};
 
 use crate::completion::unused_memory;
 use crate::envoy_section::EnvoySection;

@@ -1,7 +1,7 @@
 //! An option that can't be used, wherever it was given.
 
+use envoy_yaml::InputError;
 use idempotency::config::{ConfigError, ConfigErrorKind};
-use idempotency_manifest::InputError;
 
 pub struct InvalidOption {
     /// Its name under `run`.

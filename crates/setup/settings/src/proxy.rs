@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use envoy_config::address::Address;
-use envoy_config::run::{Certificate, Keys, Trust};
-use envoy_config::timeouts::Timeouts;
+use envoy_templates::address::Address;
+use envoy_templates::run::{Certificate, Keys, Trust};
+use envoy_templates::timeouts::Timeouts;
 use idempotency_settle::Endpoint;
 
 use crate::invalid_option::InvalidOption;

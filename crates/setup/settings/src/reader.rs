@@ -4,8 +4,8 @@
 use std::fmt::Display;
 use std::path::Path;
 
+use envoy_yaml::{Node, nearest_name};
 use idempotency::config::{ConfigError, camel_case};
-use idempotency_manifest::{Node, nearest_name};
 
 use crate::invalid_option::invalid;
 

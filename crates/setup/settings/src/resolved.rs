@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use envoy_config::address::Address;
-use envoy_config::run::ForwardedKey;
+use envoy_templates::address::Address;
+use envoy_templates::run::ForwardedKey;
+use envoy_yaml::{InputError, Loaded, Plugin};
 use idempotency::config::{Config, ConfigError, ConfigWarning};
-use idempotency_manifest::{InputError, Loaded, Plugin};
 
 use crate::completion::{Completed, Provided};
 use crate::credentials::check_files;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use envoy_config::starter::RunSetting;
-use idempotency_manifest::InputError;
+use envoy_templates::starter::RunSetting;
+use envoy_yaml::InputError;
 use serde_json::json;
 
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};

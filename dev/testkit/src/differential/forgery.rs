@@ -1,6 +1,6 @@
 //! The filter's internal headers, which a client may forge.
 
-use envoy_config::blocks::{Pinning, Tracing};
+use envoy_templates::blocks::{Pinning, Tracing};
 use idempotency::http::header_names::{
     ATTEMPT_HEADER, ATTEMPTS_HEADER, DETAILS_HEADER, REDIRECTED_HEADER, SERVER_HEADER,
 };

@@ -68,7 +68,7 @@ fn init_writes_a_rule_with_the_settings_for_payments() {
 
 #[test]
 fn each_recipe_can_begin_in_shadow_mode_and_one_mode_change_enforces_them_all() {
-    let recipes: Vec<String> = envoy_config::recipe::all()
+    let recipes: Vec<String> = envoy_templates::recipe::all()
         .map(|recipe| format!("--recipe {}", recipe.name))
         .collect();
 

@@ -1,6 +1,6 @@
 //! Changes to the bootstrap or the store, and what they do to a retry on a real Envoy.
 //!
-//! The changes of the rules themselves are in crates/setup/check/tests/lint/against/advice.rs.
+//! The changes of the rules themselves are in crates/setup/check/tests/check/against/advice.rs.
 //!
 //! `--against` warns of changes that harm the retry of an earlier request. Each test pays through
 //! an old Envoy, and retries through a new one on the same Redis: two executions show the harm.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency_runner::split::{Change, Kind, Split};
+use idempotency_run::split::{Change, Kind, Split};
 use serde_json::Value;
 use testkit::files::{project, read};
 use testkit::manifests::edit;

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use idempotency_manifest::{File, NodeAtPath};
-use idempotency_runner::split::{BOOTSTRAP, Part, Split};
+use envoy_yaml::{File, NodeAtPath};
+use idempotency_run::split::{BOOTSTRAP, Part, Split};
 use serde_json::Value;
 use testkit::cli::command;
 use testkit::envoy::binary;

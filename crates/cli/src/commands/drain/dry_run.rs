@@ -1,6 +1,6 @@
 //! Says what a drain would do, and what no check could try.
 
-use idempotency_admin::drain::Drain;
+use envoy_admin::drain::Drain;
 use serde_json::json;
 
 use super::verdict::old_process_seconds;

@@ -5,8 +5,8 @@ mod verdict;
 
 use std::time::Duration;
 
-use idempotency_admin::address::Address;
-use idempotency_admin::drain::{Drain, Options, Stop};
+use envoy_admin::address::Address;
+use envoy_admin::drain::{Drain, Options, Stop};
 
 use self::verdict::Verdict;
 use crate::drain_report::{self, Progress};

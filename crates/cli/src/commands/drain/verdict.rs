@@ -1,6 +1,6 @@
 //! Says what became of the requests during a drain.
 
-use idempotency_admin::drain::{Drain, Outcomes, Work};
+use envoy_admin::drain::{Drain, Outcomes, Work};
 use serde_json::{Value, json};
 
 use crate::drain_report::count;

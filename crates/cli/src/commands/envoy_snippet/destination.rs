@@ -3,8 +3,8 @@
 use std::fs::Metadata;
 use std::path::Path;
 
-use idempotency_lint::{Code, Finding, Severity};
-use idempotency_manifest::{File, FileKind, Span};
+use envoy_yaml::{File, FileKind, Span};
+use idempotency_check::{Code, Finding, Severity};
 use serde_json::{Map, Value};
 
 use super::args::Args;
@@ -60,7 +60,7 @@ impl<'a> Delivery<'a> {
         let text = text::finish(generated, file, &heading::lines(args))?;
 
         let baseline = Baseline {
-            comments: idempotency_lint::ChangeComments::Apply,
+            comments: idempotency_check::ChangeComments::Apply,
             replaced: file,
             against: &args.against,
             allow: &args.allow,

@@ -22,7 +22,7 @@ pub fn lines(args: &Args) -> [String; 2] {
 
 /// Whether a generated file says that it was made with `--into`, or by `protect`.
 pub fn is_of_users_file(file: &[u8]) -> bool {
-    let text = idempotency_manifest::decode_lossy(file);
+    let text = envoy_yaml::decode_lossy(file);
     let mut heading = text.lines().take(2);
 
     heading.any(|line| line.contains(" --into ") || line.contains(PROTECT_HEADING))

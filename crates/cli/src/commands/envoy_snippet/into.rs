@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use idempotency_insert::{Inserted, Insertion};
-use idempotency_manifest::File;
+use envoy_yaml::File;
+use idempotency_add_filter::{Inserted, Insertion};
 use serde_json::{Map, json};
 
 use super::args::Args;

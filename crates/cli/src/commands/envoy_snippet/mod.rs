@@ -10,13 +10,13 @@ mod warnings;
 
 use std::path::Path;
 
-use envoy_config::address::{Address, Protocol};
-use envoy_config::snippet::{Entries, Snippet};
+use envoy_templates::address::{Address, Protocol};
+use envoy_templates::snippet::{Entries, Snippet};
+use envoy_yaml::Loaded;
 use idempotency::config::Config;
-use idempotency_insert::{AdminSettings, Insertion};
-use idempotency_lint::{NEEDS_URL, NEEDS_URL_ADVICE, allowed_by_comments};
-use idempotency_manifest::Loaded;
-use idempotency_options::{
+use idempotency_add_filter::{AdminSettings, Insertion};
+use idempotency_check::{NEEDS_URL, NEEDS_URL_ADVICE, allowed_by_comments};
+use idempotency_settings::{
     self as resolved, Client, ConfigFile, Given, Settings, StoreArgs, StoreOptions,
 };
 
@@ -76,7 +76,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return into::print(args, path, &insertion, output);
     }
 
-    output.warn_of(idempotency_lint::rule_warnings(&config));
+    output.warn_of(idempotency_check::rule_warnings(&config));
     warnings::warn_of_missing_parts(args, &config, output);
     let snippet = Snippet {
         filter,

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use envoy_config::address::Address;
-use envoy_config::blocks::{Platform, Store};
+use envoy_templates::address::Address;
+use envoy_templates::blocks::{Platform, Store};
+use envoy_yaml::{Loaded, is_same_place};
 use idempotency::config::Config;
-use idempotency_manifest::{Loaded, is_same_place};
-use idempotency_options::{Completed, ConfigFile, EnvoySection};
+use idempotency_settings::{Completed, ConfigFile, EnvoySection};
 
 use super::args::{Args, Topology};
 use super::destination;

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use envoy_config::address::{Address, Protocol};
-use envoy_config::blocks::{Endpoints, Nodes, Platform, Store};
+use envoy_templates::address::{Address, Protocol};
+use envoy_templates::blocks::{Endpoints, Nodes, Platform, Store};
 use idempotency::config::{Config, RedisConfig, StoreConfig};
-use idempotency_options::envoy_address;
+use idempotency_settings::envoy_address;
 
 use super::args::{Args, Topology};
 use crate::exit::Failure;

@@ -1,8 +1,8 @@
 //! Warns of options that have no effect, and of what the user must still add to the printed parts.
 
-use envoy_config::address::Address;
-use envoy_config::blocks::Store;
-use envoy_config::snippet;
+use envoy_templates::address::Address;
+use envoy_templates::blocks::Store;
+use envoy_templates::snippet;
 use idempotency::config::Config;
 
 use super::args::{Args, Topology};

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use envoy_config::starter::label_name;
+use envoy_templates::starter::label_name;
 use idempotency::config::{
     AuthorityPart, BodyPart, Config, Execution, KeySyntax, LabelWord, Mode, Rule, Scope, ScopePart,
     shown,

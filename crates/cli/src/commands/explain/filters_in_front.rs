@@ -1,9 +1,9 @@
 //! Warns where Envoy's other filters make the idempotency filter see another request than the given
 //! one.
 
-use idempotency_lint::repeats::group_findings;
-use idempotency_lint::{Code, Finding, findings_in};
-use idempotency_manifest::Set;
+use envoy_yaml::Set;
+use idempotency_check::repeats::group_findings;
+use idempotency_check::{Code, Finding, findings_in};
 
 use crate::output::Output;
 

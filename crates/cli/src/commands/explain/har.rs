@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency_manifest::{File, limits};
+use envoy_yaml::{File, limits};
 use idempotency_verify::curl::ClientRequest;
 use serde_json::Value;
 

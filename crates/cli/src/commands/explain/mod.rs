@@ -18,7 +18,8 @@ mod rules;
 use std::rc::Rc;
 use std::time::Duration;
 
-use envoy_config::blocks::Pinning;
+use envoy_templates::blocks::Pinning;
+use envoy_yaml::{File, Set};
 use idempotency::config::{Config, Mode, OnAbandoned, Rule, StoreConfig, shown};
 use idempotency::record::Reason;
 use idempotency::record::codec::ResponseEncoder;
@@ -31,8 +32,7 @@ use idempotency::store::{Claim, ClaimReply, FirstRequest, StoreError, WriteReply
 use idempotency::worker::Worker;
 use idempotency::worker::host::StreamId;
 use idempotency_grpc as grpc;
-use idempotency_manifest::{File, Set};
-use idempotency_options::{ConfigFile, Settings, Store, StoreArgs};
+use idempotency_settings::{ConfigFile, Settings, Store, StoreArgs};
 
 use self::covered::Covered;
 use self::outcomes::outcomes;
@@ -61,7 +61,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     // The fake proxy has no body reader, and the result is the same wherever the body comes from.
     config.body_from = idempotency::config::BodyFrom::Envoy;
 
-    output.warn_of(idempotency_lint::rule_warnings(&config));
+    output.warn_of(idempotency_check::rule_warnings(&config));
     let set = Set::from_file(file.file.clone())?;
     filters_in_front::warn(&set, output);
 

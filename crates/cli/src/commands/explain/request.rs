@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
+use envoy_yaml::File;
 use idempotency::config::{Condition, KeyPart, Rule, Scope, ScopePart};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
 use idempotency::request::scope::attribute_path;
-use idempotency_manifest::File;
 use idempotency_verify::curl::{ClientRequest, Curl};
 
 use super::args::Args;

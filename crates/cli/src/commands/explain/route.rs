@@ -1,10 +1,10 @@
 //! Whether the route that a request takes in a file of `--into` detaches it.
 
+use envoy_model::envoy::{ConnectionManager, Route, RouteTable, VirtualHost};
+use envoy_model::paths::route_index::takes;
+use envoy_model::paths::trie::Hosts;
+use envoy_yaml::Set;
 use idempotency::config;
-use idempotency_manifest::Set;
-use idempotency_model::envoy::{ConnectionManager, Route, RouteTable, VirtualHost};
-use idempotency_model::paths::route_index::takes;
-use idempotency_model::paths::trie::Hosts;
 
 use super::request::Request;
 

@@ -2,11 +2,11 @@
 //! the cause.
 
 use clap::builder::PossibleValuesParser;
+use envoy_yaml::File;
 use idempotency::config::Config;
-use idempotency_lint::repeats::{Group, group_findings};
-use idempotency_lint::{Code, Finding, accepting_comment, run_warnings};
-use idempotency_manifest::File;
-use idempotency_options::{Client, ConfigFile, EnvoySection, Given, Settings};
+use idempotency_check::repeats::{Group, group_findings};
+use idempotency_check::{Code, Finding, accepting_comment, run_warnings};
+use idempotency_settings::{Client, ConfigFile, EnvoySection, Given, Settings};
 
 use crate::acceptance::{self, Acceptance};
 use crate::exit::Failure;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use envoy_config::defaults::RECORD_TTL;
-use envoy_config::starter::{Preamble, Starter};
+use envoy_templates::defaults::RECORD_TTL;
+use envoy_templates::starter::{Preamble, Starter};
 
 use super::recipe::Rules;
 use super::{Args, missing_scope};

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use envoy_config::address::Address;
-use idempotency_options::DEFAULT_FILE;
-use idempotency_runner::{state_folder, store_marker};
+use envoy_templates::address::Address;
+use idempotency_run::{state_folder, store_marker};
+use idempotency_settings::DEFAULT_FILE;
 use idempotency_sql_store::Location;
 
 use super::Args;

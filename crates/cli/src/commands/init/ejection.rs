@@ -1,8 +1,8 @@
 //! Leaves `wait_for_service` out where outlier detection would make an outage longer with it.
 
+use envoy_yaml::File;
 use idempotency::config::Config;
-use idempotency_insert::find_total_ejections;
-use idempotency_manifest::File;
+use idempotency_add_filter::find_total_ejections;
 
 use super::Args;
 use crate::exit::Failure;

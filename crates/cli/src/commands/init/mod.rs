@@ -15,11 +15,11 @@ use std::num::IntErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use envoy_config::defaults::{RATE, RECORD_TTL, Size};
-use envoy_config::starter::{Memory, Preamble, RunSetting};
+use envoy_templates::defaults::{RATE, RECORD_TTL, Size};
+use envoy_templates::starter::{Memory, Preamble, RunSetting};
+use envoy_yaml as manifest;
 use idempotency::config::{Config, ConfigErrors, MissingKey};
-use idempotency_manifest as manifest;
-use idempotency_options::{
+use idempotency_settings::{
     Client, ConfigFile, EnvoySection, Given, Handling, ProxyOptions, RunSection, Settings,
     StoreArgs, for_envoy, parse_duration,
 };
@@ -188,7 +188,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let report = StoreReport::ask(&file, &config);
     args.namespace.check(report.shared_store, output)?;
     acceptance::check(&file, &config, report.risks)?;
-    output.warn_of(idempotency_lint::rule_warnings(&config));
+    output.warn_of(idempotency_check::rule_warnings(&config));
 
     if ejection::is_wait_harmful(args, &config, output)? {
         rules.remove_wait_for_service();

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::Args;
 use super::envoy::private::write_token;

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use envoy_config::defaults::{FAILED_TTL, RATE, RECORD_TTL, Size};
-use envoy_config::recipe;
-use envoy_config::recipe_rule::RecipeRule;
-use envoy_config::starter::{Caller, Memory, Preamble, Recipes};
-use envoy_config::timeouts::{Timeouts, WAIT_FOR_SERVICE_COMMENT};
+use envoy_templates::defaults::{FAILED_TTL, RATE, RECORD_TTL, Size};
+use envoy_templates::recipe;
+use envoy_templates::recipe_rule::RecipeRule;
+use envoy_templates::starter::{Caller, Memory, Preamble, Recipes};
+use envoy_templates::timeouts::{Timeouts, WAIT_FOR_SERVICE_COMMENT};
 use idempotency::config::{LabelWord, shown};
-use idempotency_options::parse_duration;
+use idempotency_settings::parse_duration;
 
 use crate::exit::Failure;
 use crate::rule_args::{OnAbandoned, RuleArgs};

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use idempotency::config::Config;
-use idempotency_lint::Finding;
-use idempotency_options::ConfigFile;
+use idempotency_check::Finding;
 use idempotency_records::store::Store;
-use idempotency_runner::Note;
+use idempotency_run::Note;
+use idempotency_settings::ConfigFile;
 
 use crate::exit::Failure;
 

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
+use envoy_yaml::{File, Node};
 use idempotency::config::Config;
-use idempotency_lint::Code;
-use idempotency_manifest::{File, Node};
-use idempotency_options::{EnvoySection, StoreSettings};
+use idempotency_check::Code;
+use idempotency_settings::{EnvoySection, StoreSettings};
 
 use crate::generated::comparison::Comparison;
 use crate::last_output::notes::Notes;

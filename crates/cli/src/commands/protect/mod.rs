@@ -9,8 +9,8 @@ mod steps;
 
 use std::path::PathBuf;
 
-use idempotency_admin::drain::check_filter_is_visible;
-use idempotency_options::ConfigFile;
+use envoy_admin::drain::check_filter_is_visible;
+use idempotency_settings::ConfigFile;
 
 use self::deployed::Deployed;
 use self::noted::compare_with_note;

@@ -1,8 +1,8 @@
 //! Compares the result with the settings that `run` has noted in the store. They are all that is
 //! left to compare with if the last output is missing and no Envoy runs.
 
-use idempotency_options::{Completed, EnvoySection};
-use idempotency_runner::Note;
+use idempotency_run::Note;
+use idempotency_settings::{Completed, EnvoySection};
 
 use crate::exit::Failure;
 use crate::generated::comparison::Comparison;

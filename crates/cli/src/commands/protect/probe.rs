@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use envoy_yaml::{InputError, Plugin};
 use idempotency::config::Config;
-use idempotency_lint::Finding;
-use idempotency_manifest::{InputError, Plugin};
-use idempotency_options::{Client, Database, EnvoySection, RedisStore, Store, StoreArgs};
+use idempotency_check::Finding;
 use idempotency_records::scan::Selection;
 use idempotency_records::session::{LOGIN_ADVICE, Session};
 use idempotency_records::store::Records;
-use idempotency_runner::{Redis, RedisPrimaries, store_findings};
+use idempotency_run::{Redis, RedisPrimaries, store_findings};
+use idempotency_settings::{Client, Database, EnvoySection, RedisStore, Store, StoreArgs};
 use idempotency_transport::read_password;
 
 use crate::capacity::{self, Server};
@@ -174,7 +174,7 @@ impl<'a> Probe<'a> {
 fn has_table(database: &Database) -> Result<bool, Failure> {
     let answer = database.location.has_table(TIMEOUT);
 
-    answer.map_err(|error| with_remedy(idempotency_runner::Error::from(error)))
+    answer.map_err(|error| with_remedy(idempotency_run::Error::from(error)))
 }
 
 /// The file with the CAs that Envoy will trust, if this machine has it too. The command's own
@@ -200,7 +200,7 @@ fn ask_as_envoy(
     }
 
     let login = store.login().map_err(with_remedy)?;
-    let redis = idempotency_runner::check_redis(login, config).map_err(with_remedy)?;
+    let redis = idempotency_run::check_redis(login, config).map_err(with_remedy)?;
     if redis.is_cluster && !section.store.is_redis_cluster() {
         return Err(Failure::usage(
             "envoy.store is a node of a Redis Cluster, so add `cluster: true` to the section `envoy`",

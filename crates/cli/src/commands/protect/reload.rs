@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency_runner::control::{Outcome, Peer, Reply};
+use idempotency_run::control::{Outcome, Peer, Reply};
 
 use crate::exit::Failure;
 use crate::protection::files::Files;

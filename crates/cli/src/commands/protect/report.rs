@@ -2,9 +2,9 @@
 //! written on standard output.
 
 use idempotency::config::Config;
-use idempotency_insert::{Diagnostic, Inserted};
-use idempotency_lint::Finding;
-use idempotency_options::EnvoySection;
+use idempotency_add_filter::{Diagnostic, Inserted};
+use idempotency_check::Finding;
+use idempotency_settings::EnvoySection;
 use serde_json::{Map, Value, json};
 
 use super::deployed::Deployed;

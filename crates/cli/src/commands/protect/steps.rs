@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency_options::{EnvoySection, SERVICE_TOKEN, Store, StoreSettings};
+use idempotency_settings::{EnvoySection, SERVICE_TOKEN, Store, StoreSettings};
 
 use super::deployed::Deployed;
 use crate::config_file;

@@ -3,8 +3,8 @@
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 
-use envoy_config::address::Address;
-use idempotency_options::{ConfigFile, Given, RunSection, Settings, Store};
+use envoy_templates::address::Address;
+use idempotency_settings::{ConfigFile, Given, RunSection, Settings, Store};
 use serde_json::Value;
 
 use crate::default_file;
@@ -28,7 +28,7 @@ pub fn add(given: &mut Given, file: &ConfigFile) -> Result<(), Failure> {
         return Ok(());
     };
 
-    let folder = idempotency_runner::state_folder().ok_or_else(|| {
+    let folder = idempotency_run::state_folder().ok_or_else(|| {
         Failure::usage(format!(
             "this user has no home folder in which to keep the records\n  -> {REMEDY}"
         ))
@@ -52,7 +52,7 @@ pub fn add(given: &mut Given, file: &ConfigFile) -> Result<(), Failure> {
 fn names_store(file: &ConfigFile) -> bool {
     let has_no_store = |run: &RunSection| matches!(run.store(), Ok(Store::Unnamed));
     let is_under_run = !file.run.as_ref().is_none_or(has_no_store);
-    let written = idempotency_manifest::plain_json(&file.plugin);
+    let written = envoy_yaml::plain_json(&file.plugin);
     let settings: Value = serde_json::from_slice(&written).unwrap_or_default();
 
     is_under_run || settings.get("store").is_some()

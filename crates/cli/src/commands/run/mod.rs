@@ -10,14 +10,14 @@ mod report;
 
 use std::path::{Path, PathBuf};
 
-use envoy_config::defaults::{RATE, RECORD_TTL, Size};
-use envoy_config::starter::{Memory, Preamble};
-use idempotency_lint::{Code, check_filled_in};
-use idempotency_manifest::File;
-use idempotency_options::{
+use envoy_templates::defaults::{RATE, RECORD_TTL, Size};
+use envoy_templates::starter::{Memory, Preamble};
+use envoy_yaml::File;
+use idempotency_check::{Code, check_filled_in};
+use idempotency_run::{ALLOWABLE, Event, Options, Reporter as _};
+use idempotency_settings::{
     Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
 };
-use idempotency_runner::{ALLOWABLE, Event, Options, Reporter as _};
 use idempotency_transport::file::is_mount_point;
 
 use self::own_envoy::OwnEnvoyArgs;
@@ -103,7 +103,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let reporter = TerminalReporter::new(output.clone());
     let result = settings
         .and_then(|settings| options(args, settings, &reporter))
-        .and_then(|options| Ok(idempotency_runner::run(&options, &reporter)?));
+        .and_then(|options| Ok(idempotency_run::run(&options, &reporter)?));
     let exit = match result {
         Ok(()) => Exit::Ok,
         Err(failure) => reporter.print_failure(&failure),

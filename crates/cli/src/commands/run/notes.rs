@@ -1,7 +1,7 @@
 //! What the start lines say about the store and the rules.
 
 use idempotency::config::{Config, OnAbandoned, OnFailure, StoreConfig};
-use idempotency_runner::{Database, Started, store_findings};
+use idempotency_run::{Database, Started, store_findings};
 use idempotency_sql_store::{Location, NEW_STORE_RISK};
 
 use crate::capacity::{self, Server};

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use envoy_yaml::{File, Loaded};
 use idempotency::config::Config;
-use idempotency_manifest::{File, Loaded};
-use idempotency_options::{Client, StoreArgs};
 use idempotency_records::store::Store;
-use idempotency_runner::{Note, OwnConfiguration, describe_note_failure};
+use idempotency_run::{Note, OwnConfiguration, describe_note_failure};
+use idempotency_settings::{Client, StoreArgs};
 
 use crate::exit::Failure;
 use crate::last_output::LastOutput;

@@ -6,10 +6,10 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use anstyle::Style;
-use envoy_config::address::Address;
+use envoy_templates::address::Address;
 use idempotency_console::reachable;
 use idempotency_records::audit::WriteAudit;
-use idempotency_runner::{Contact, Error, Event, Reporter, Request, Started, Work};
+use idempotency_run::{Contact, Error, Event, Reporter, Request, Started, Work};
 use serde_json::{Value, json};
 
 use super::hint;

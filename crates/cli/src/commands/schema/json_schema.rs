@@ -7,7 +7,7 @@ use clap::CommandFactory as _;
 use idempotency::config::{
     Kind, Members, Setting, camel_case, duration_pattern, in_any_case, settings, size_pattern,
 };
-use idempotency_options::{EnvoySection, RunSection};
+use idempotency_settings::{EnvoySection, RunSection};
 use serde_json::{Map, Value, json};
 
 use super::allowed::describe_allowed;

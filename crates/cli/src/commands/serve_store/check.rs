@@ -1,7 +1,7 @@
 //! `serve-store --check`: whether the store can lose records, for the chart's first install.
 
-use idempotency_lint::{Code, Finding};
-use idempotency_options::{Client, Given, Settings, Store};
+use idempotency_check::{Code, Finding};
+use idempotency_settings::{Client, Given, Settings, Store};
 
 use super::Args;
 use crate::acceptance::{Acceptance, ask_store};

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use idempotency_options::{
+use idempotency_redis_client::Redis;
+use idempotency_run::store_marker;
+use idempotency_settings::{
     self as resolved, Database, SERVICE_TOKEN as TOKEN, StoreArgs, parse_duration,
 };
-use idempotency_redis_client::Redis;
-use idempotency_runner::store_marker;
 use idempotency_sql_store::{NEW_STORE_RISK, Purpose};
 use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
 use log::{LevelFilter, Log, Metadata, Record};
@@ -185,7 +185,7 @@ impl Args {
         let marker = folder.map(|folder| store_marker(&location, Some(folder)));
         let opened = location
             .serve_marked(Purpose::Service, size_limit, marker.unwrap_or_default())
-            .map_err(idempotency_runner::Error::from)?;
+            .map_err(idempotency_run::Error::from)?;
         if opened.is_new {
             log::info!("records are in {location}, in a new table. {NEW_STORE_RISK}");
         } else if !opened.is_lost {

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use envoy_yaml::{File, Loaded};
 use idempotency::config::DEFAULT_KEY_PREFIX;
-use idempotency_manifest::{File, Loaded};
-use idempotency_options::{Client, ConfigFile, Given, Settings, StoreArgs};
+use idempotency_settings::{Client, ConfigFile, Given, Settings, StoreArgs};
 
 use crate::config_file;
 use crate::exit::Failure;

@@ -1,6 +1,6 @@
 //! Prints the projected traffic beside what the quotas and the store hold.
 
-use idempotency_admin::shadow::{Capacity, Projection};
+use envoy_admin::shadow::{Capacity, Projection};
 
 use crate::capacity::format_rate;
 

@@ -1,9 +1,9 @@
 //! Checks that the Envoy at a folder's admin address is this folder's, and not that of another
 //! environment with the same port.
 
+use envoy_yaml::{Filter, Manifest};
 use idempotency::config::Config;
-use idempotency_lint::change::{Deployment, Version, has_other_store};
-use idempotency_manifest::{Filter, Manifest};
+use idempotency_check::change::{Deployment, Version, has_other_store};
 
 use crate::exit::Failure;
 use crate::last_output::LastOutput;
@@ -58,7 +58,7 @@ struct LoadedFilter {
 
 impl LoadedFilter {
     fn new(manifest: &Manifest, filter: &Filter) -> Option<Self> {
-        let config = idempotency_manifest::load_deployed(&filter.plugin.json)?;
+        let config = envoy_yaml::load_deployed(&filter.plugin.json)?;
         let deployment = Deployment::new(manifest, filter, &config);
 
         Some(Self { config, deployment })

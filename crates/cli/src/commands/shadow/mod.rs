@@ -5,7 +5,7 @@ mod environment;
 
 use std::time::Duration;
 
-use idempotency_admin::shadow::{Accepted, Report, Source, Verdict};
+use envoy_admin::shadow::{Accepted, Report, Source, Verdict};
 use idempotency_records::time::span;
 use serde_json::json;
 

@@ -5,8 +5,8 @@ mod text;
 
 use std::path::Path;
 
-use idempotency_manifest::{File, Loaded};
-use idempotency_options::{ConfigFile, Settings, StoreArgs};
+use envoy_yaml::{File, Loaded};
+use idempotency_settings::{ConfigFile, Settings, StoreArgs};
 use idempotency_verify::{Progress, Verification, VerificationReport};
 
 use crate::config_file;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
-use idempotency_admin::prometheus::{self, Sample};
+use envoy_admin::prometheus::{self, Sample};
 use idempotency_transport::{innermost_cause, tls};
 use reqwest::{Client, StatusCode, redirect};
 

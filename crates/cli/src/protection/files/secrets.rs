@@ -8,7 +8,7 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use idempotency_manifest::{File, Node};
+use envoy_yaml::{File, Node};
 use regex_lite::Regex;
 use serde_json::Value;
 

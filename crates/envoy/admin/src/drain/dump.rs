@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::blocks::PauseRoute;
-use idempotency_manifest::{File, Manifest, Node};
-use idempotency_model::envoy::{Bootstrap, KeptStats};
+use envoy_model::envoy::{Bootstrap, KeptStats};
+use envoy_templates::blocks::PauseRoute;
+use envoy_yaml::{File, Manifest, Node};
 use serde_json::Value;
 
 use super::call::Call;

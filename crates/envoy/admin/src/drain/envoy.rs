@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use idempotency_model::envoy::Endpoint;
+use envoy_model::envoy::Endpoint;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;

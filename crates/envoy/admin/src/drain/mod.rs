@@ -23,9 +23,9 @@ mod work;
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use envoy_model::envoy::Handovers;
+use envoy_yaml::Manifest;
 use idempotency::config::StoreConfig;
-use idempotency_manifest::Manifest;
-use idempotency_model::envoy::Handovers;
 use reqwest::Method;
 
 use self::call::Call;
@@ -267,7 +267,7 @@ fn warnings(envoy: &Envoy, manifest: &Manifest) -> Vec<String> {
     let has_embedded_store = manifest
         .filters
         .iter()
-        .filter_map(|filter| idempotency_manifest::load_deployed(&filter.plugin.json))
+        .filter_map(|filter| envoy_yaml::load_deployed(&filter.plugin.json))
         .any(|config| matches!(config.store, StoreConfig::SharedData(_)));
     if has_embedded_store {
         warnings.push("the embedded store loses its records when Envoy stops, so retries of earlier requests will run again");

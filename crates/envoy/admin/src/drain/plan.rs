@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{ConnectionManager, Handovers, Listener};
+use envoy_model::envoy::{ConnectionManager, Handovers, Listener};
+use envoy_yaml::Manifest;
 
 use crate::error::Error;
 

@@ -5,8 +5,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use idempotency_manifest::{File, Node};
-use idempotency_model::envoy::Bootstrap;
+use envoy_model::envoy::Bootstrap;
+use envoy_yaml::{File, Node};
 
 use super::call::Call;
 use super::work::{CLAIMS, Missing, RELEASES, WRITES, filter_gauge};

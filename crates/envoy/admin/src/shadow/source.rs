@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use idempotency_manifest::File;
+use envoy_yaml::File;
 use reqwest::Method;
 use url::Position;
 

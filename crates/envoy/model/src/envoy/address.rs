@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use idempotency_manifest::{Manifest, Node, Span};
+use envoy_yaml::{Manifest, Node, Span};
 
 use super::text_with_span;
 

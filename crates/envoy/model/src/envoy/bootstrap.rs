@@ -1,6 +1,6 @@
 //! What a bootstrap lets Envoy's admin interface do and show.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::stats_matcher::{StatsMatcher, any_matches, regexes};
 

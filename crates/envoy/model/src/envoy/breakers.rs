@@ -1,6 +1,6 @@
 //! The circuit breakers of a cluster, and the priority by which a route chooses among them.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::{Cluster, Field, RouteAction};
 

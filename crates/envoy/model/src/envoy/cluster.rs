@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use envoy_yaml::{Manifest, Node, NodeAtPath, PROTECT_NOTES, Span};
 use idempotency::http::probe_mark;
-use idempotency_manifest::{Manifest, Node, NodeAtPath, PROTECT_NOTES, Span};
 
 use super::address::{Address, host_and_port};
 use super::http_filter::HttpFilter;

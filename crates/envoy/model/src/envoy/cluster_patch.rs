@@ -1,7 +1,7 @@
 //! Tells whether a mesh's patch takes a cluster out of the retry guard's reach.
 
+use envoy_yaml::Node;
 use idempotency::config::camel_case;
-use idempotency_manifest::Node;
 
 use super::http_filter::HttpFilter;
 use super::retry_guard::is_guarded;

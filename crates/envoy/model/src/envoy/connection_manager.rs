@@ -1,6 +1,6 @@
 //! An HTTP connection manager: its filters, its routes and its limits.
 
-use idempotency_manifest::{Chain, Filter, Manifest, Node, NodeAtPath, Span};
+use envoy_yaml::{Chain, Filter, Manifest, Node, NodeAtPath, Span};
 
 use super::http_filter::HttpFilter;
 use super::listener::Listener;

@@ -1,6 +1,6 @@
 //! Recognises a CORS policy, which has no type where it stands in a route or a virtual host.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 /// Whether the node allows origins, or has the list of headers with this name.
 pub fn is_cors_policy(node: &Node, header_list: &str) -> bool {

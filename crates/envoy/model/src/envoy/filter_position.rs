@@ -1,7 +1,7 @@
 //! The place of the idempotency filter in its chain: what stands in front of it, and what behind.
 
+use envoy_yaml::{Filter, Manifest, Node};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest, Node};
 
 use super::connection_manager::ConnectionManager;
 use super::http_filter::HttpFilter;

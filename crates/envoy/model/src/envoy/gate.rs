@@ -1,8 +1,8 @@
 //! Recognises the gates of `envoy-snippet --into`: composite filters with exactly one filter in
 //! them.
 
-use envoy_config::blocks::Gate;
-use idempotency_manifest::Node;
+use envoy_templates::blocks::Gate;
+use envoy_yaml::Node;
 
 use super::http_filter::HttpFilter;
 use super::matcher::{Matcher, OnMatch, Predicate, PredicateKind};

@@ -1,7 +1,7 @@
 //! Recognises the Lua filter that the Wasm module needs for the replay of a gRPC call.
 
+use envoy_yaml::Node;
 use idempotency::http::header_names::NEEDS_BODY;
-use idempotency_manifest::Node;
 
 /// What the filter's code has, however it is laid out.
 const MARKS: [&str; 3] = ["envoy_on_response", NEEDS_BODY, ":body(true)"];

@@ -5,8 +5,8 @@
 //! guard if it finds anything that may undo either, and `validate` finds the same in an edited
 //! file.
 
+use envoy_yaml::{Manifest, Node, Span};
 use idempotency::config::Config;
-use idempotency_manifest::{Manifest, Node, Span};
 
 use super::cluster::Cluster;
 use super::connection_manager::ConnectionManager;

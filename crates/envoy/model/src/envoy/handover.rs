@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use idempotency_manifest::{Filter, Manifest, Node};
+use envoy_yaml::{Filter, Manifest, Node};
 use serde_json::Value;
 
 use super::address::Address;

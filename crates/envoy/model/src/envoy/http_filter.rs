@@ -1,6 +1,6 @@
 //! An HTTP filter of a connection manager or a cluster.
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 use super::matcher::Matcher;
 use super::route::{Levels, RouteLevel, RouteTable};

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use envoy_config::blocks::Pinning;
+use envoy_templates::blocks::Pinning;
 use idempotency::config::camel_case;
 use idempotency::http::retry_guard;
 use serde_json::{Value, json};

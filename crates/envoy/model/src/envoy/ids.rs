@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use envoy_yaml::{Node, may_have_variable, spells_field};
 use idempotency::config::camel_case;
-use idempotency_manifest::{Node, may_have_variable, spells_field};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use idempotency_manifest::{Manifest, Node, NodeAtPath, Span};
+use envoy_yaml::{Manifest, Node, NodeAtPath, Span};
 
 use super::address::Address;
 use super::redis::{self, RedisProxy};

@@ -1,6 +1,6 @@
 //! The matcher of an `ExtensionWithMatcher`, which can skip a filter.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 use regex_syntax::escape;
 
 use super::{find_all, members, typed_config};

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use idempotency_manifest::{Manifest, Node};
+use envoy_yaml::{Manifest, Node};
 
 use super::{Cluster, typed_config};
 

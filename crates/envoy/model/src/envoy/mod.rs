@@ -27,17 +27,17 @@ macro_rules! view {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy)]
-        pub struct $name<'m>(&'m idempotency_manifest::Node);
+        pub struct $name<'m>(&'m envoy_yaml::Node);
 
-        impl<'m> From<&'m idempotency_manifest::Node> for $name<'m> {
-            fn from(node: &'m idempotency_manifest::Node) -> Self {
+        impl<'m> From<&'m envoy_yaml::Node> for $name<'m> {
+            fn from(node: &'m envoy_yaml::Node) -> Self {
                 Self(node)
             }
         }
 
         impl $name<'_> {
             #[allow(dead_code, reason = "findings point at only some of the views")]
-            pub const fn span(self) -> idempotency_manifest::Span {
+            pub const fn span(self) -> envoy_yaml::Span {
                 self.0.span()
             }
         }
@@ -79,7 +79,7 @@ mod stats_matcher;
 mod stats_name;
 mod unreadable;
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 pub use self::address::Address;
 pub use self::bootstrap::Bootstrap;

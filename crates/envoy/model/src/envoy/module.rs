@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use idempotency_manifest::{Filter, Host, Manifest, Node, Span};
+use envoy_yaml::{Filter, Host, Manifest, Node, Span};
 
 use super::{Field, members, text_with_span};
 

@@ -1,6 +1,6 @@
 //! The overload manager of a bootstrap.
 
-use idempotency_manifest::{Manifest, Node, NodeAtPath, Span};
+use envoy_yaml::{Manifest, Node, NodeAtPath, Span};
 
 use super::{Field, typed_config};
 

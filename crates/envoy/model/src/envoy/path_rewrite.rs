@@ -1,6 +1,6 @@
 //! How a route of Envoy changes the path of a request.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 use regex_lite::Regex;
 
 pub enum PathRewrite<'m> {

@@ -1,11 +1,11 @@
 //! Recognises what `envoy-snippet --into` adds to carry a request's context to the execution
 //! listener: the route's ID, the filters that pass it on, and the copies of the routes.
 
-use envoy_config::blocks::{Pinning, Tracing};
-use envoy_config::run::REROUTE_SCRIPT;
+use envoy_templates::blocks::{Pinning, Tracing};
+use envoy_templates::run::REROUTE_SCRIPT;
+use envoy_yaml::Node;
 use idempotency::config::Condition;
 use idempotency::http::header_names::NEEDS_BODY;
-use idempotency_manifest::Node;
 
 use super::connection_manager::ConnectionManager;
 use super::http_filter::HttpFilter;

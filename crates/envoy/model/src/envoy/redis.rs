@@ -1,7 +1,7 @@
 //! Envoy's `redis_proxy`, and the credentials that it sends.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::Field;
 

@@ -1,9 +1,9 @@
 //! Recognises the retry guard: the filters in and before the router that keep it from sending a
 //! claimed request twice. Only those that `envoy-snippet` writes count, with the same scripts.
 
-use envoy_config::blocks::{GuardFilter, RetryGuard};
+use envoy_templates::blocks::{GuardFilter, RetryGuard};
+use envoy_yaml::Node;
 use idempotency::http::retry_guard::{CLAIMED_STATE, MAX_RETRIES_HEADER};
-use idempotency_manifest::Node;
 use serde_json::json;
 
 use super::connection_manager::ConnectionManager;

@@ -3,8 +3,8 @@
 //! `validate` reports each [`Risk`], and `--into` fixes it. Decision 23 in `docs/dev/decisions.md`
 //! says which mechanism serves which case.
 
+use envoy_yaml::Span;
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::Span;
 
 use super::retry_fields::RetryFields;
 use super::retry_guard::RetryControl;

@@ -1,9 +1,9 @@
 //! A route table and its parts.
 
-use envoy_config::ROUTE_SECONDS;
-use envoy_config::blocks::{PauseRoute, RetryGuard};
+use envoy_templates::ROUTE_SECONDS;
+use envoy_templates::blocks::{PauseRoute, RetryGuard};
+use envoy_yaml::{Node, Span, may_have_variable};
 use idempotency::http::retry_guard;
-use idempotency_manifest::{Node, Span, may_have_variable};
 
 use super::path_rewrite::PathRewrite;
 use super::retry_fields::RETRY_FIELDS;

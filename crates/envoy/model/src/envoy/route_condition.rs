@@ -1,7 +1,7 @@
 //! The `match` of a route.
 
+use envoy_yaml::Node;
 use idempotency::config::camel_case;
-use idempotency_manifest::Node;
 use regex_syntax::escape;
 
 use super::matcher::StringMatcher;

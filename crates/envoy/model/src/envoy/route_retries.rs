@@ -1,8 +1,8 @@
 //! All that makes Envoy's router send a request of one route again, and whether the retry guard is
 //! certain to stop it.
 
+use envoy_yaml::{Manifest, Node, Span};
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Manifest, Node, Span};
 
 use super::cluster::Cluster;
 use super::http_filter::HttpFilter;

@@ -2,7 +2,7 @@
 //!
 //! The [IDs of routes](super::ids) have their own spelling, which must never change.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 use serde_json::{Map, Value, json};
 
 /// The fields that hold a user's own names and values, which Envoy keeps as they are written.

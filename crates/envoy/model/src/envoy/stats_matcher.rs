@@ -1,6 +1,6 @@
 //! The setting that says which statistics Envoy keeps.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::StringMatcher;
 use crate::automaton::Automaton;

@@ -1,7 +1,7 @@
 //! Selects the values that can't be read and may affect the requests of some rules.
 
+use envoy_yaml::{Cause, Manifest, Unreadable};
 use idempotency::config::Config;
-use idempotency_manifest::{Cause, Manifest, Unreadable};
 
 pub fn unreadable_values<'m>(
     manifest: &'m Manifest,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Manifest, Node, backend_prefix, namespace};
+use envoy_yaml::{Manifest, Node, backend_prefix, namespace};
 
 use super::gateways::Gateway;
 use super::patch_policy::EnvoyPatchPolicy;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 use regex_syntax::escape;
 
 use super::gateways::ParametersRef;

@@ -1,6 +1,6 @@
 //! A `Gateway` of the Gateway API, and its class.
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 use crate::kubernetes::{Index, Resource, view};
 

@@ -1,6 +1,6 @@
 //! The listeners of a Gateway, and those that a route or a policy is attached to.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::gateways::Gateway;
 use super::route::Route;

@@ -1,6 +1,6 @@
 //! An `EnvoyPatchPolicy` and its patches.
 
-use idempotency_manifest::{Node, Span, operations};
+use envoy_yaml::{Node, Span, operations};
 
 use super::policy::EnvoyExtensionPolicy;
 use crate::envoy::{GuardGap, patched_cluster_gap, patched_path_gap};

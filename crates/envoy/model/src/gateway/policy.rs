@@ -1,6 +1,6 @@
 //! The policies of Envoy Gateway that attach to Gateways and routes.
 
-use idempotency_manifest::{Filter, Node, Span};
+use envoy_yaml::{Filter, Node, Span};
 
 use super::target::{Target, TargetRef, TargetSelector};
 use crate::kubernetes::{Index, Location, Resource, is_time_limit, view};
@@ -166,7 +166,7 @@ impl<'m> EnvoyExtensionPolicy<'m> {
     /// The names that Envoy Gateway gives its Wasm filters.
     pub fn filter_names(self) -> impl Iterator<Item = String> {
         let count = self.entries(ExtensionList::Wasm).count();
-        (0..count).map(move |index| idempotency_manifest::filter_name(self.placed(), index))
+        (0..count).map(move |index| envoy_yaml::filter_name(self.placed(), index))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 use super::target::{Target, TargetRef};
 use crate::kubernetes::{Id, Index, Location, Resource, is_time_limit, parse_duration, view};

@@ -1,6 +1,6 @@
 //! References from a policy to its targets, and from a route to its parents.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use crate::kubernetes::{Id, Index, Resource, label_value, may_be_same_namespace, parse_labels};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::proxies::Proxies;
 use crate::gateway::Gateway;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use idempotency_manifest::{Filter, Host, Node, Span};
+use envoy_yaml::{Filter, Host, Node, Span};
 
 use super::patch::ConfigPatch;
 use super::selection::Selection;

@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 use crate::envoy::{enabled_settings, find_all};
 use crate::gateway::is_path_only;

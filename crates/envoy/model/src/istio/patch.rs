@@ -1,6 +1,6 @@
 //! The patches of an `EnvoyFilter`.
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 use super::patch_content::PatchContent;
 use crate::envoy::{GuardGap, RouteLevel, patched_cluster_gap};

@@ -1,6 +1,6 @@
 //! The parts of Envoy's configuration that Istio's `EnvoyFilter` has in its patches.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use crate::envoy::{BUFFER, WINDOW, stream_window};
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use idempotency_manifest::{Filter, Host, Manifest, NodeAtPath};
+use envoy_yaml::{Filter, Host, Manifest, NodeAtPath};
 
 use super::extension::{EnvoyFilter, Extension};
 use super::patch::Context;

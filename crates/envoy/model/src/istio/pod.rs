@@ -1,6 +1,6 @@
 //! What the labels, annotations and containers of a pod mean to Istio.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use crate::kubernetes::{Index, Workload};
 

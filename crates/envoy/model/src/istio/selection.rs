@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Node, NodeAtPath};
+use envoy_yaml::{Node, NodeAtPath};
 
 use crate::kubernetes::{Labels, labels_conflict, may_be_same_namespace, parse_labels};
 

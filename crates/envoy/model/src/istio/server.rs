@@ -1,6 +1,6 @@
 //! The servers of Istio's own `Gateway`, and the route tables that Istio makes of them.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::networking::IstioGateway;
 use crate::gateway::hosts_overlap;

@@ -1,6 +1,6 @@
 //! Which waypoint a Service has, and which traffic and clusters a waypoint gets.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::extension::EnvoyFilter;
 use super::networking::VirtualService;

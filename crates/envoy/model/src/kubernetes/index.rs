@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency_manifest::{Filter, Manifest};
+use envoy_yaml::{Filter, Manifest};
 
 use super::labels::Labels;
 use super::resource::{Id, Kind, Resource};

@@ -1,6 +1,6 @@
 //! Finds the fields of a resource that the model doesn't know.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::resource::Resource;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 /// Names and values. A selector matches the labels of which it is a subset.
 pub type Labels<'m> = BTreeSet<(&'m str, &'m str)>;

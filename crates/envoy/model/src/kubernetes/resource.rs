@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency_manifest::{Filter, Manifest, Node, NodeAtPath, Span};
+use envoy_yaml::{Filter, Manifest, Node, NodeAtPath, Span};
 
 use super::labels::{Labels, is_store, parse_labels};
 use crate::envoy::find_all;
@@ -114,11 +114,7 @@ impl<'m> Resource<'m> {
 
     /// Returns `NAMESPACE/NAME`. A missing namespace is the one that `kubectl` uses by default.
     pub(crate) fn qualified_name(self) -> String {
-        format!(
-            "{}/{}",
-            idempotency_manifest::namespace(self.0),
-            self.name()
-        )
+        format!("{}/{}", envoy_yaml::namespace(self.0), self.name())
     }
 
     /// The `creationTimestamp` as text. Kubernetes writes it in UTC, so the texts sort by time.

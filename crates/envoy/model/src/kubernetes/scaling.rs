@@ -1,6 +1,6 @@
 //! The settings that decide how many pods there are.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::resource::{Id, Resource, view};
 

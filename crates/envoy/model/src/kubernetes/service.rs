@@ -1,6 +1,6 @@
 //! A `Service` and its ports.
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 use super::resource::{Location, Resource, view};
 use super::workload::Workload;

@@ -1,6 +1,6 @@
 //! Pods, and the resources that make them.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::labels::{Labels, is_store, label_value, parse_labels};
 use super::resource::Resource;

@@ -1,7 +1,7 @@
 //! Decides whether the execution listener can write the line of an access log in place of the
 //! listener for clients. A log never makes a route run inline.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use super::Hop;
 use super::reader::{Reader, Side};

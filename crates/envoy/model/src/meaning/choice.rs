@@ -4,8 +4,8 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
+use envoy_yaml::{Node, Span};
 use idempotency::http::header_names::{HOP_BY_HOP, NOT_EXECUTED};
-use idempotency_manifest::{Node, Span};
 
 use super::difference::Difference;
 use super::reader::unreadable_lua_sources;

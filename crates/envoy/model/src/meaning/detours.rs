@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use envoy_config::scope_parts;
+use envoy_templates::scope_parts;
+use envoy_yaml::{Node, spells_field};
 use idempotency::config::{Config, KeyPart, Rule, ScopePart, camel_case};
-use idempotency_manifest::{Node, spells_field};
 use serde_json::{Map, Value, json};
 
 use crate::envoy::{FilterPosition, HttpFilter, Route, RouteRetries, RouteTable};

@@ -1,6 +1,6 @@
 //! A reason why a detached request may not be treated as an inline one.
 
-use idempotency_manifest::Span;
+use envoy_yaml::Span;
 
 use super::remedy;
 use super::table::Source;

@@ -1,7 +1,7 @@
 //! What an HTTP filter may do to a request before the next filter sees it.
 
-use envoy_config::blocks::Uncovered;
-use idempotency_manifest::{Manifest, Node, NodeAtPath};
+use envoy_templates::blocks::Uncovered;
+use envoy_yaml::{Manifest, Node, NodeAtPath};
 
 use super::lua_writes::LuaWrites;
 use super::reader::unreadable_lua_sources;

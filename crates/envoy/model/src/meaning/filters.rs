@@ -1,8 +1,8 @@
 //! Finds where an HTTP filter treats a detached request differently from an inline one.
 
+use envoy_yaml::Node;
 use idempotency::http::header_names::ATTEMPTS_HEADER;
 use idempotency::http::retry_guard;
-use idempotency_manifest::Node;
 
 use super::Hop;
 use super::difference::Difference;

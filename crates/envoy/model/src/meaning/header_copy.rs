@@ -1,6 +1,6 @@
 //! Finds the header mutations that copy one header of a request into another.
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use crate::envoy::find_all;
 

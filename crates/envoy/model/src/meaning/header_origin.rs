@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use envoy_yaml::NodeAtPath;
 use idempotency::config::Rule;
-use idempotency_manifest::NodeAtPath;
 
 use super::effects::{Change, Effects};
 use super::gap::Gap;

@@ -1,7 +1,7 @@
 //! Finds the [gaps](Gap) of a filter that sets a header.
 
+use envoy_yaml::Node;
 use idempotency::config::Config;
-use idempotency_manifest::Node;
 
 use super::gap::Gap;
 use super::jwt_rules::{JwtRules, WantedToken};

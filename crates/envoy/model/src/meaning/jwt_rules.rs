@@ -1,7 +1,7 @@
 //! Finds the requests that `jwt_authn` lets pass only with a verified token.
 
+use envoy_yaml::Node;
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::Node;
 
 use crate::envoy::Route;
 use crate::paths::overlap::{Overlap, Requests, RuleSet};

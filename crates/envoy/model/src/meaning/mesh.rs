@@ -1,7 +1,7 @@
 //! Finds the settings of a mesh's resource that read more than the request itself, such as the
 //! client's address, or act behind every plugin. A detached request loses them.
 
-use idempotency_manifest::{Node, Span};
+use envoy_yaml::{Node, Span};
 
 use super::mesh_table::{CLAIMS, LOST_SETTINGS, LOST_TYPES};
 use super::table::{Class, Source};

@@ -35,7 +35,7 @@ pub mod table;
 mod texts;
 mod token_demand;
 
-use idempotency_manifest::Manifest;
+use envoy_yaml::Manifest;
 
 pub use self::chart::chart_lists;
 pub use self::detours::Detours;

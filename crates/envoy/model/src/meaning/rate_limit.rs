@@ -1,8 +1,8 @@
 //! Decides whether a rate limit can count detached requests in the execution listener.
 
-use envoy_config::snippet::has_direct_rule;
+use envoy_templates::snippet::has_direct_rule;
+use envoy_yaml::Manifest;
 use idempotency::config::Config;
-use idempotency_manifest::Manifest;
 
 use super::difference::Difference;
 use super::table::ApiMessage;

@@ -1,6 +1,6 @@
 //! Reads settings against the table, and collects the differences.
 
-use idempotency_manifest::{Keys, Node, Span};
+use envoy_yaml::{Keys, Node, Span};
 
 use super::Hop;
 use super::difference::Difference;

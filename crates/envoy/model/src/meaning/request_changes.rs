@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency_manifest::Node;
+use envoy_yaml::Node;
 
 use crate::automaton::Automaton;
 use crate::envoy::{HttpFilter, RouteTable, StringMatcher, find_all};

@@ -1,7 +1,7 @@
 //! Finds where a route treats a detached request differently from an inline one: in the settings of
 //! the route, its virtual host, its table or its clusters.
 
-use idempotency_manifest::{NodeAtPath, Span};
+use envoy_yaml::{NodeAtPath, Span};
 
 use super::choice::Choices;
 use super::difference::Difference;

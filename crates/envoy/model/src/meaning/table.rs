@@ -6,7 +6,7 @@
 //! A message that can choose a route, a cluster or a host has its fields named here, so that a
 //! field of a newer Envoy is unknown.
 
-use idempotency_manifest::spells_field;
+use envoy_yaml::spells_field;
 
 use self::Class::{Apart, ConfigIn, Inside, Kept, Needs, NeedsBehind, TypeIn, ValueIn};
 use self::Source::{ClientAddress, Connection, EarlierState, Router};

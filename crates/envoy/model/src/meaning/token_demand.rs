@@ -1,7 +1,7 @@
 //! Tells whether `jwt_authn` demands a token of the requests that some rules cover.
 
+use envoy_yaml::Manifest;
 use idempotency::config::Config;
-use idempotency_manifest::Manifest;
 
 use super::header_origin::levels_by_cluster;
 use super::header_setter::{may_disable, requirement_name};

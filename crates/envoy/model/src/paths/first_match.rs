@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use envoy_yaml::{Node, may_have_variable};
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Node, may_have_variable};
 
 use super::overlap::{Overlap, Precedence, Requests, RuleSet};
 use super::path_set::PathSet;

@@ -20,7 +20,7 @@ use idempotency::response::reply::LocalReply;
 use idempotency::worker::host::{
     CalloutError, CalloutId, Direction, HeaderMap, Host, HostError, StreamId,
 };
-use idempotency_native_store::table::TableStore;
+use idempotency_native_table::table::TableStore;
 use idempotency_redis_client::{Outcome, Redis};
 use rustc_hash::FxHashMap;
 

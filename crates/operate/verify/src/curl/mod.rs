@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD as STANDARD, Engine as _};
-use idempotency_manifest::{File, InputError, decode_lossy, limits};
+use envoy_yaml::{File, InputError, decode_lossy, limits};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 pub use self::request::ClientRequest;

@@ -4,7 +4,7 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-use idempotency_manifest::limits::check_count;
+use envoy_yaml::limits::check_count;
 
 const CMD_QUOTING: &str = "is the quoting of Windows's cmd, which is not read: quote as in Bash, or choose \"Copy as cURL (bash)\"";
 

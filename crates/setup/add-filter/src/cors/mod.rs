@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::Config;
 use idempotency::http::header_names::{OUTCOME_HEADER, REFUSAL_HEADER};
-use idempotency_lint::change::key_headers;
+use idempotency_check::change::key_headers;
 
 pub use self::policies::extend_policies;
 pub use self::unedited::warn_of_unedited;

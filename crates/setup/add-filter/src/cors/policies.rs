@@ -1,7 +1,7 @@
 //! Adds the filter's headers to the CORS policies of a route table.
 
+use envoy_yaml::edit::{EditError, Part};
 use idempotency::config::Config;
-use idempotency_manifest::edit::{EditError, Part};
 
 use super::HeaderList;
 use crate::diagnostic::Diagnostic;

@@ -1,9 +1,9 @@
 //! Warns of CORS that `--into` doesn't edit: fixed headers, scripts, and policies outside the
 //! bootstrap's route table.
 
+use envoy_model::envoy::{ConnectionManager, is_cors_policy};
+use envoy_yaml::{Manifest, Node};
 use idempotency::config::Config;
-use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::{ConnectionManager, is_cors_policy};
 
 use super::HeaderList;
 use crate::diagnostic::Diagnostic;

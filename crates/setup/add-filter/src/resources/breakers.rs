@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use envoy_config::blocks::Pinning;
-use idempotency_manifest::edit::{Document, EditError, Part};
-use idempotency_manifest::{Manifest, NodeAtPath};
-use idempotency_model::envoy::{RouteAction, find_all};
+use envoy_model::envoy::{RouteAction, find_all};
+use envoy_templates::blocks::Pinning;
+use envoy_yaml::edit::{Document, EditError, Part};
+use envoy_yaml::{Manifest, NodeAtPath};
 
 use super::{MANAGER, runtime};
 use crate::diagnostic::{Diagnostic, require_editable};

@@ -1,8 +1,8 @@
 //! Keeps executions out of the limits that `bypass_overload_manager` doesn't lift.
 
-use idempotency_manifest::Manifest;
-use idempotency_manifest::edit::{Document, EditError, Part};
-use idempotency_model::envoy::OverloadManager;
+use envoy_model::envoy::OverloadManager;
+use envoy_yaml::Manifest;
+use envoy_yaml::edit::{Document, EditError, Part};
 
 use super::{MANAGER, runtime};
 use crate::diagnostic::Diagnostic;

@@ -1,10 +1,10 @@
 //! Reads the user's runtime, and sets the key without which a draining Envoy closes the link to
 //! Redis after each reply.
 
-use envoy_config::blocks::LINK_RUNTIME;
-use idempotency_manifest::edit::{EditError, Part};
-use idempotency_manifest::{Manifest, Node, Span};
-use idempotency_model::envoy::Listener;
+use envoy_model::envoy::Listener;
+use envoy_templates::blocks::LINK_RUNTIME;
+use envoy_yaml::edit::{EditError, Part};
+use envoy_yaml::{Manifest, Node, Span};
 
 use crate::diagnostic::{Diagnostic, require_editable};
 use crate::listeners::is_in_bootstrap;

@@ -3,7 +3,7 @@
 //! Each can run a request twice or give one caller another's response, and only the user can tell
 //! whether it does.
 
-use idempotency_manifest::Span;
+use envoy_yaml::Span;
 
 use super::allow::COMMENT;
 use super::{Finding, Severity};

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
+use envoy_yaml::{File, Plugin, decode_lossy};
 use idempotency::config::{Config, ConfigWarning, Setting, settings};
-use idempotency_manifest::{File, Plugin, decode_lossy};
 
 use super::{Finding, Resource, Severity};
 use crate::codes::Code;

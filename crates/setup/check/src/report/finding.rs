@@ -1,7 +1,7 @@
 //! One thing that a rule has found, and its place.
 
+use envoy_yaml::Span;
 use idempotency::config::{Config, ConfigWarning};
-use idempotency_manifest::Span;
 use serde::{Serialize, Serializer};
 
 use crate::codes::Code;

@@ -17,8 +17,8 @@ mod summary;
 
 use std::collections::{BTreeSet, HashSet};
 
-use idempotency_manifest::{Manifest, Span};
-use idempotency_model::paths::overlap::Overlap;
+use envoy_model::paths::overlap::Overlap;
+use envoy_yaml::{Manifest, Span};
 
 pub use self::finding::{Finding, Resource, Severity};
 pub use self::summary::FilterSummary;

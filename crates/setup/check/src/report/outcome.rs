@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use idempotency_manifest::{File, Group, NodeAtPath, Set, Span, namespace};
+use envoy_yaml::{File, Group, NodeAtPath, Set, Span, namespace};
 
 use super::allow::{Allowance, ChangeComments};
 use super::{FilterSummary, Finding, Report, Resource, Severity};

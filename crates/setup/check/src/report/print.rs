@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt::Write as _;
 
 use anstyle::Style;
-use idempotency_manifest::{Manifest, NodeAtPath, Set, Span};
+use envoy_yaml::{Manifest, NodeAtPath, Set, Span};
 use serde_json::json;
 
 use super::outcome::{FileOutcome, Outcome};

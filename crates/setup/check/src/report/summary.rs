@@ -1,7 +1,7 @@
 //! What the output says about a filter, besides its findings.
 
+use envoy_yaml::Filter;
 use idempotency::config::Config;
-use idempotency_manifest::Filter;
 use serde::Serialize;
 
 /// The field names are those of the `--json` output.

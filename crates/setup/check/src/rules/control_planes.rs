@@ -4,14 +4,14 @@
 //! is silent if the set lacks another resource that it needs, and `unread` names the fields that no
 //! check reads.
 
+use envoy_model::entries::RouteEntry;
+use envoy_model::gateway::Attachment;
+use envoy_model::istio::{Extension, Proxies};
+use envoy_model::kubernetes::Index;
+use envoy_model::nearby::NearbyRoutes;
+use envoy_model::target_proxies::TargetProxies;
+use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::entries::RouteEntry;
-use idempotency_model::gateway::Attachment;
-use idempotency_model::istio::{Extension, Proxies};
-use idempotency_model::kubernetes::Index;
-use idempotency_model::nearby::NearbyRoutes;
-use idempotency_model::target_proxies::TargetProxies;
 
 use super::mesh::bypass::{self, Protection};
 use super::mesh::{rewrites, route_tables};

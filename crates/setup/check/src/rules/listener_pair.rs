@@ -9,15 +9,13 @@
 
 use std::collections::HashMap;
 
-use envoy_config::blocks::Pinning;
+use envoy_model::envoy::{ConnectionManager, FilterPosition, GuardNeed, HttpFilter, Levels, Route};
+use envoy_model::meaning::{Hop, Routing};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table::{self, VisitedRoute};
+use envoy_templates::blocks::Pinning;
+use envoy_yaml::{Filter, Manifest, NodeAtPath};
 use idempotency::config::{Condition, Config};
-use idempotency_manifest::{Filter, Manifest, NodeAtPath};
-use idempotency_model::envoy::{
-    ConnectionManager, FilterPosition, GuardNeed, HttpFilter, Levels, Route,
-};
-use idempotency_model::meaning::{Hop, Routing};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 /// The remedy for a generated pair that was edited.
 pub const GENERATE: &str = "make the change in your original file, which doesn't have the filter. \

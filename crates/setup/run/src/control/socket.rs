@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _,
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
-use idempotency_admin::shorten_socket_path;
+use envoy_admin::shorten_socket_path;
 use sha2::{Digest as _, Sha256};
 
 /// The mode bit of a folder, such as `/tmp`, in which strangers may create files.

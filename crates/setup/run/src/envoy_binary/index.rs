@@ -5,7 +5,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use idempotency_admin::http::{self, describe};
+use envoy_admin::http::{self, describe};
 use idempotency_transport::tls::{self, Verification, Verifier};
 use percent_encoding::percent_decode_str;
 use reqwest::blocking::{Client, Response};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_lint::repeats;
+use idempotency_check::repeats;
 
 use super::Flags;
 use crate::change::{self, Effect};

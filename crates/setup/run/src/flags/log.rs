@@ -3,7 +3,7 @@
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
-use envoy_config::run::PLUGIN;
+use envoy_templates::run::PLUGIN;
 use idempotency::config::StoreConfig;
 use idempotency::store::embedded::{default_namespace, other_rules_warning};
 

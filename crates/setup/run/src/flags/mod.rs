@@ -20,9 +20,9 @@ use std::process::ExitStatus;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
+use envoy_admin::Admin;
+use envoy_admin::address::Address;
 use idempotency::config::Config;
-use idempotency_admin::Admin;
-use idempotency_admin::address::Address;
 use idempotency_console::reachable;
 
 use self::earlier::Told;

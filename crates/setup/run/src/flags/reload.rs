@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency_admin::Admin;
-use idempotency_manifest::File;
+use envoy_admin::Admin;
+use envoy_yaml::File;
 
 use super::Flags;
 use crate::error::Error;
@@ -125,7 +125,7 @@ impl Flags<'_> {
         supervisor: &mut Supervisor,
     ) -> Result<Result<(), String>, Interruption> {
         if let Some(tls) = &self.setup.options.proxy.tls
-            && let Err(error) = idempotency_options::check_pair(tls)
+            && let Err(error) = idempotency_settings::check_pair(tls)
         {
             return Ok(Err(error.why));
         }

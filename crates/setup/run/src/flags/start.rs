@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use envoy_config::run::{Trust, forwarded_names, has_peer_as_caller};
-use idempotency_admin::Admin;
+use envoy_admin::Admin;
+use envoy_templates::run::{Trust, forwarded_names, has_peer_as_caller};
 
 use super::Flags;
 use crate::access_log::Contact;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency_admin::drain::Awaited;
+use envoy_admin::drain::Awaited;
 
 use super::{Flags, LAST_LINES};
 use crate::error::Error;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use idempotency::config::Config;
-use idempotency_lint::change::longest_life;
+use idempotency_check::change::longest_life;
 use idempotency_records::time::millis;
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use idempotency_manifest::Loaded;
+use envoy_yaml::Loaded;
 use idempotency_records::store::Store;
 
 use super::config_history::Service;

@@ -6,7 +6,7 @@
 //! restart must not take a gateway down.
 
 use idempotency::config::Config;
-use idempotency_lint::change::{Change, Kind};
+use idempotency_check::change::{Change, Kind};
 use serde_json::Value;
 
 use super::config_history::{ConfigHistory, HistoryEntry, Service};

@@ -30,7 +30,7 @@ use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
-use idempotency_lint::Finding;
+use idempotency_check::Finding;
 use idempotency_records::store::Store;
 use idempotency_sql_store::Location;
 

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use envoy_yaml::Span;
 use idempotency::config::Config;
-use idempotency_lint::change::Kind;
-use idempotency_lint::change::against::finding_code;
-use idempotency_lint::{Finding, Severity};
-use idempotency_manifest::Span;
+use idempotency_check::change::Kind;
+use idempotency_check::change::against::finding_code;
+use idempotency_check::{Finding, Severity};
 use idempotency_records::session::{self, Session};
 use idempotency_records::store::Store;
 use idempotency_redis_client::Role;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use idempotency::config::Config;
-use idempotency_lint::change::Kind;
+use idempotency_check::change::Kind;
 use idempotency_records::time::millis;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -158,7 +158,7 @@ pub fn key_prefix(config: &Config) -> Option<&str> {
 
 /// Loads settings that any release has noted in a store.
 pub fn load(settings: &Value) -> Option<Config> {
-    idempotency_manifest::load_deployed(settings.to_string().as_bytes())
+    envoy_yaml::load_deployed(settings.to_string().as_bytes())
 }
 
 pub fn digest(bytes: &[u8]) -> String {

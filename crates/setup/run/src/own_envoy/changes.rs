@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use idempotency_lint::check_filled_in;
-use idempotency_manifest::{File, InputError, Loaded};
+use envoy_yaml::{File, InputError, Loaded};
+use idempotency_check::check_filled_in;
 
 use super::private_copy::load_filter;
 use super::validation::validate_output;

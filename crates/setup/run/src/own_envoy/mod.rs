@@ -23,9 +23,9 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use idempotency_admin::Admin;
-use idempotency_admin::drain::Report;
-use idempotency_manifest::File;
+use envoy_admin::Admin;
+use envoy_admin::drain::Report;
+use envoy_yaml::File;
 use idempotency_records::store::Store;
 
 pub use self::changes::OnHangup;

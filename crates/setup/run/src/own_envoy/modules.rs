@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::File;
+use envoy_yaml::File;
 
 use crate::journal::digest;
 

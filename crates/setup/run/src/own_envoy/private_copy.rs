@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
+use envoy_admin::Admin;
+use envoy_yaml::{File, Loaded};
 use idempotency::config::Config;
-use idempotency_admin::Admin;
-use idempotency_manifest::{File, Loaded};
 
 use super::{OwnEnvoy, arguments};
 use crate::error::Error;

@@ -13,7 +13,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
-use idempotency_options::SERVICE_TOKEN;
+use idempotency_settings::SERVICE_TOKEN;
 
 use crate::child::Child;
 use crate::error::Error;

@@ -1,6 +1,6 @@
 //! Reads from Envoy's statistics what it has made of a file.
 
-use idempotency_admin::{Admin, Stats};
+use envoy_admin::{Admin, Stats};
 
 const PATTERN: &str =
     r"\.(update_(success|rejected|failure)|config_reload|warming_clusters|listener_stopped)$";

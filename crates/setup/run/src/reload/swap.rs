@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency_admin::Admin;
+use envoy_admin::Admin;
 
 use super::counters::Counters;
 use super::folder::PrivateFolder;

@@ -3,7 +3,7 @@
 //!
 //! It limits only the priority HIGH, so it does nothing for as long as no route has that priority.
 
-use idempotency_manifest::PROTECT_NOTES;
+use envoy_yaml::PROTECT_NOTES;
 use serde_json::{Value, json};
 
 use super::json;

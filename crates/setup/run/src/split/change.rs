@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use envoy_config::blocks::Pinning;
-use idempotency_lint::change::{self, Deployment, Version};
-use idempotency_manifest::split::NAMESPACE;
+use envoy_templates::blocks::Pinning;
+use envoy_yaml::split::NAMESPACE;
+use idempotency_check::change::{self, Deployment, Version};
 use serde_json::{Value, json};
 
 use super::cut::{Cut, NOTES_PATH, is_execution_listener, is_the_filter};

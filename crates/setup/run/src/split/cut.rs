@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::Path;
 
-use envoy_config::blocks::Pinning;
-use idempotency::config::{self, Config};
-use idempotency_manifest::split::{
+use envoy_templates::blocks::Pinning;
+use envoy_yaml::split::{
     ADDED_CLUSTERS, COPY_SEPARATOR, IDLE_TIMEOUT, NAMESPACE, NOTES, TABLE_NAME, VALIDATE_CLUSTERS,
 };
-use idempotency_manifest::{Node, PROTECT_NOTES};
+use envoy_yaml::{Node, PROTECT_NOTES};
+use idempotency::config::{self, Config};
 use serde_json::{Value, json};
 
 use super::part::{Kind, Part};

@@ -3,7 +3,7 @@
 //! A payment gets the ID of its route when it arrives, and may wait long before it uses it: for the
 //! store, for an earlier attempt, or for a paused service. Without that route, it gets 503.
 
-use idempotency_manifest::split::IS_EARLIER;
+use envoy_yaml::split::IS_EARLIER;
 use serde_json::Value;
 
 use super::cut::{is_pinned, note};

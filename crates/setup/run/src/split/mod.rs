@@ -2,7 +2,7 @@
 //!
 //! The listeners and the clusters of the start stay static. Our filters come from files by ECDS,
 //! the route tables by RDS, and the clusters that a reload adds by CDS. Nothing here touches a
-//! file. [`idempotency_manifest::split`] undoes the split for those who read Envoy's dump.
+//! file. [`envoy_yaml::split`] undoes the split for those who read Envoy's dump.
 
 mod breakers;
 mod change;

@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 
-use idempotency_manifest::Node;
-use idempotency_model::envoy::Bootstrap;
+use envoy_model::envoy::Bootstrap;
+use envoy_yaml::Node;
 use serde_json::Value;
 
 use super::json;

@@ -1,7 +1,7 @@
 //! One file that Envoy watches.
 
-use idempotency_manifest::split::ADDED_CLUSTERS;
-use idempotency_model::envoy::canonical_stats_name;
+use envoy_model::envoy::canonical_stats_name;
+use envoy_yaml::split::ADDED_CLUSTERS;
 use serde_json::{Value, json};
 
 use super::json;

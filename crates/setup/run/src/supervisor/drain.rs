@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use idempotency_admin::Error;
-use idempotency_admin::address::Address;
-use idempotency_admin::drain::{self, Awaited, Drain, Options, Report, Start, Stop};
+use envoy_admin::Error;
+use envoy_admin::address::Address;
+use envoy_admin::drain::{self, Awaited, Drain, Options, Report, Start, Stop};
 
 const START_POLL_PAUSE: Duration = Duration::from_millis(200);
 

@@ -15,7 +15,7 @@ mod stop;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use idempotency_admin::drain::{Awaited, Report, Start};
+use envoy_admin::drain::{Awaited, Report, Start};
 use rustix::process::Signal;
 
 pub use self::drain::DrainOptions;

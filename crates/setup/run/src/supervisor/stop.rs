@@ -3,7 +3,7 @@
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use idempotency_admin::drain::wait_for_filter;
+use envoy_admin::drain::wait_for_filter;
 use rustix::process::Signal;
 
 use super::drain::{DrainOptions, Drained, Message};

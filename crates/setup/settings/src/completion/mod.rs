@@ -5,11 +5,11 @@ mod scopes;
 mod store;
 mod timeouts;
 
-use envoy_config::timeouts::Timeouts;
+use envoy_templates::timeouts::Timeouts;
+use envoy_yaml::{self as manifest, Plugin};
 use idempotency::config::{
     self, Config, ConfigError, ConfigErrorKind, ConfigWarning, buffer_warning, camel_case,
 };
-use idempotency_manifest::{self as manifest, Plugin};
 use serde_json::{Map, Value, json};
 
 pub use self::scopes::metadata_key;

@@ -3,12 +3,12 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use envoy_config::defaults::{RATE, RECORD_TTL, Size};
+use envoy_templates::defaults::{RATE, RECORD_TTL, Size};
+use envoy_yaml::Plugin;
 use idempotency::config::{
     Config, ConfigError, ConfigWarning, QUOTA_BYTES, QUOTA_RECORDS, SQL_STORE_TIMEOUT, StoreConfig,
     camel_case, longest_store_timeout, shown, sql_store_timeout,
 };
-use idempotency_manifest::Plugin;
 use serde_json::{Value, json};
 
 use super::{Object, get};
@@ -169,7 +169,7 @@ pub fn unused_memory(source: &Plugin) -> Option<ConfigWarning> {
         .into_iter()
         .find(|name| run.get(name).is_some())?;
 
-    let written: Value = serde_json::from_slice(&idempotency_manifest::plain_json(source)).ok()?;
+    let written: Value = serde_json::from_slice(&envoy_yaml::plain_json(source)).ok()?;
     get(written.get("store")?.as_object()?, "shared_data")?;
 
     Some(ConfigWarning {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use envoy_config::timeouts::Timeouts;
+use envoy_templates::timeouts::Timeouts;
 use idempotency::config::{Config, ConfigWarning, parse_duration};
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! The configuration that the filter gets from a file with the field `envoy`.
 
-use envoy_config::timeouts::Timeouts;
+use envoy_templates::timeouts::Timeouts;
+use envoy_yaml::{self as manifest, InputError, Plugin};
 use idempotency::config::{self, Config, ConfigError, buffer_warning};
-use idempotency_manifest::{self as manifest, InputError, Plugin};
 
 use super::EnvoySection;
 use crate::completion::{Completed, Provided, ServiceAccess, server_setting};

@@ -7,10 +7,10 @@ mod store;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use envoy_config::address::{Address, Protocol};
-use envoy_config::admin_address::AdminAddress;
+use envoy_templates::address::{Address, Protocol};
+use envoy_templates::admin_address::AdminAddress;
+use envoy_yaml::{Node, Plugin};
 use idempotency::config::ConfigError;
-use idempotency_manifest::{Node, Plugin};
 
 pub use self::store::StoreSettings;
 use crate::invalid_option::invalid;

@@ -4,8 +4,8 @@
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 
+use envoy_yaml::{InputError, Node};
 use idempotency::config::{ConfigError, ConfigErrors, ConfigWarning};
-use idempotency_manifest::{InputError, Node};
 use idempotency_redis_client::RedisUrl;
 use idempotency_sql_store::{Location, ServerKind};
 use serde_json::{Map, Value, json};

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use envoy_config::starter::RunSetting;
+use envoy_templates::starter::RunSetting;
 use idempotency::config::shown;
 use serde_json::{Value, json};
 

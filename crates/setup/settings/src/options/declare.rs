@@ -27,7 +27,7 @@ macro_rules! options {
             }
 
             /// The options that are given, as settings under `run`.
-            pub(crate) fn write(&self, rebase: $crate::options::codec::RebasePath<'_>) -> Vec<envoy_config::starter::RunSetting> {
+            pub(crate) fn write(&self, rebase: $crate::options::codec::RebasePath<'_>) -> Vec<envoy_templates::starter::RunSetting> {
                 let given = self.given();
                 let all = [$($crate::options::codec::Codec::<$type>::write(&$codec, stringify!($name), &self.$name, rebase)),*];
                 all.into_iter().flatten().filter(|setting| given.contains(&setting.name)).collect()

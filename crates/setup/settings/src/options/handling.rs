@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use envoy_config::timeouts::{MAX_EXECUTE_TIMEOUT, Timeouts};
+use envoy_templates::timeouts::{MAX_EXECUTE_TIMEOUT, Timeouts};
 use idempotency::config::shown;
 
 use super::codec::{duration, switch};

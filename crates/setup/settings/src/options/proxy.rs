@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use envoy_config::address::Address;
-use envoy_config::run::{ForwardedKey, Keys};
+use envoy_templates::address::Address;
+use envoy_templates::run::{ForwardedKey, Keys};
 use idempotency_settle::Endpoint;
 use ipnet::IpNet;
 use serde_json::json;

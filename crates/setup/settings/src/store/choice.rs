@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use envoy_yaml::InputError;
 use idempotency::config::{ConfigWarning, parse_size};
-use idempotency_manifest::InputError;
 use idempotency_records::session::{PASSWORD as REDIS_PASSWORD, URL as REDIS_URL};
 use idempotency_sql_store::{Location, PASSWORD, URL as STORE_URL};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use envoy_config::address::Address;
-use idempotency_manifest::InputError;
+use envoy_templates::address::Address;
+use envoy_yaml::InputError;
 use idempotency_records::session::{self, PASSWORD};
 use idempotency_redis_client::{Access, Certificates};
 use idempotency_transport::tls::check_for_envoy;

@@ -7,7 +7,7 @@ mod redis;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use idempotency_manifest::InputError;
+use envoy_yaml::InputError;
 use idempotency_records::store::Store as Records;
 use idempotency_sql_store::Location;
 

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use idempotency_manifest::InputError;
+use envoy_yaml::InputError;
 use idempotency_records::session::{self, LOGIN_ADVICE, PASSWORD, URL};
 use idempotency_redis_client::{Access, Certificates, RedisUrl, Role, UrlError};
 use idempotency_transport::read_password;
@@ -198,7 +198,7 @@ impl RedisStore {
 
         let files = [&self.client_certificate, &self.client_key, &self.ca_file];
         for file in files.into_iter().flatten() {
-            idempotency_manifest::limits::read(file)?;
+            envoy_yaml::limits::read(file)?;
         }
         certificates
             .check()

@@ -249,12 +249,12 @@ async fn differences_from_dump(fleet: &Fleet) -> Vec<String> {
         ("envoy.json", &format!("{:#}", fleet.bootstrap)),
         ("dump.json", &fleet.envoy.admin_get("/config_dump").await),
     ]);
-    let file = idempotency_manifest::File::read(&folder.path().join("envoy.json")).unwrap();
+    let file = envoy_yaml::File::read(&folder.path().join("envoy.json")).unwrap();
     let dump = folder.path().join("dump.json");
 
-    let comments = idempotency_lint::ChangeComments::Apply;
+    let comments = idempotency_check::ChangeComments::Apply;
     let comparison =
-        idempotency_lint::compare_file(file, &[dump], &[], comments, &mut |_, _| None).unwrap();
+        idempotency_check::compare_file(file, &[dump], &[], comments, &mut |_, _| None).unwrap();
     let findings = comparison.findings.iter();
     findings
         .map(|finding| format!("against the dump: {}: {}", finding.path, finding.message))

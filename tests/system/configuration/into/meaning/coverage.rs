@@ -3,7 +3,7 @@
 //!
 //! The test in `mod.rs` uses those files to prove that the settings are unaffected.
 
-use idempotency_model::meaning::table::{ApiMessage, Class, Row, Source, TABLE};
+use envoy_model::meaning::table::{ApiMessage, Class, Row, Source, TABLE};
 use serde_json::Value;
 use testkit::differential::case::{Execution, catalogue};
 use testkit::differential::scenario::Scenario;

@@ -6,8 +6,8 @@
 
 mod row;
 
-use idempotency_lint::Code;
-use idempotency_model::meaning::remedy;
+use envoy_model::meaning::remedy;
+use idempotency_check::Code;
 use testkit::files::files;
 
 use self::row::{FOLDER, Generated, Row, Told};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use envoy_config::starter::Caller;
-use idempotency_insert::{SHARED_METADATA_KEY, Survey, TokenProvider};
+use envoy_templates::starter::Caller;
+use idempotency_add_filter::{SHARED_METADATA_KEY, Survey, TokenProvider};
 
 use crate::exit::Failure;
 use crate::output::Output;

@@ -8,11 +8,11 @@ mod store;
 
 use std::path::Path;
 
-use envoy_config::defaults::{RATE, RECORD_TTL};
-use envoy_config::starter::{Caller, Preamble};
+use envoy_templates::defaults::{RATE, RECORD_TTL};
+use envoy_templates::starter::{Caller, Preamble};
+use envoy_yaml::File;
 use idempotency::config::Config;
-use idempotency_insert::{CoveredRoutes, Survey};
-use idempotency_manifest::File;
+use idempotency_add_filter::{CoveredRoutes, Survey};
 
 use self::store::Demand;
 use super::draft::Draft;

@@ -6,10 +6,10 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use envoy_config::admin_address::AdminAddress;
-use envoy_config::starter::RunSetting;
+use envoy_templates::admin_address::AdminAddress;
+use envoy_templates::starter::RunSetting;
+use envoy_yaml::Node;
 use idempotency_console::Token;
-use idempotency_manifest::Node;
 use serde_json::json;
 
 use crate::config_file::NAME;

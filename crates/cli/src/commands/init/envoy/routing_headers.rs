@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::scope_parts;
+use envoy_templates::scope_parts;
 use idempotency::config::{Config, ScopePart};
 use idempotency::http::header_names::{HOP_BY_HOP, NEW_EACH_ATTEMPT, REMOVED};
 use reqwest::header::HeaderName;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use envoy_config::starter::RunSetting;
-use idempotency_insert::{Admin, Survey};
+use envoy_templates::starter::RunSetting;
+use idempotency_add_filter::{Admin, Survey};
 use serde_json::json;
 
 use super::private;

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use envoy_config::defaults::Size;
-use envoy_config::quotas::Quotas;
-use envoy_config::starter::{Memory, Preamble, RunSetting};
+use envoy_templates::defaults::Size;
+use envoy_templates::quotas::Quotas;
+use envoy_templates::starter::{Memory, Preamble, RunSetting};
 use idempotency::config::QUOTA_RECORDS;
-use idempotency_insert::Survey;
-use idempotency_options::{EMBEDDED, StoreOptions, StoreSettings};
+use idempotency_add_filter::Survey;
+use idempotency_settings::{EMBEDDED, StoreOptions, StoreSettings};
 use idempotency_sql_store::ServerKind;
 use serde_json::json;
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use idempotency_manifest::File;
-use idempotency_options::OptionSource;
+use envoy_yaml::File;
+use idempotency_settings::OptionSource;
 
 use super::options::{LOGIN_OPTIONS, flag};
 use crate::commands::run::{Args, mount_warning};

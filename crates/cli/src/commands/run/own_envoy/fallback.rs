@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use idempotency_lint::{Code, Finding, Severity, compare_with_dump};
-use idempotency_manifest::{File, Loaded};
-use idempotency_options::StoreArgs;
-use idempotency_runner::Note;
+use envoy_yaml::{File, Loaded};
+use idempotency_check::{Code, Finding, Severity, compare_with_dump};
+use idempotency_run::Note;
+use idempotency_settings::StoreArgs;
 
 use crate::commands::run::own_note;
 use crate::exit::Failure;

@@ -7,9 +7,9 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use idempotency_lint::{Finding, compare_with_dump};
-use idempotency_manifest::File;
-use idempotency_runner::OnHangup;
+use envoy_yaml::File;
+use idempotency_check::{Finding, compare_with_dump};
+use idempotency_run::OnHangup;
 
 use super::remake::{self, Remade};
 use crate::config_file::is_not_regular;

@@ -12,8 +12,8 @@ use std::cell::Cell;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use idempotency_manifest::{File, Loaded};
-use idempotency_runner::{Notice, run_own_envoy};
+use envoy_yaml::{File, Loaded};
+use idempotency_run::{Notice, run_own_envoy};
 
 use self::printer::Printer;
 use self::served::Served;

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::path::{self, Path, PathBuf};
 use std::time::Duration;
 
+use envoy_admin::address::Address;
+use envoy_admin::drain::check_filter_is_visible;
+use envoy_yaml::File;
 use idempotency::config::Config;
-use idempotency_admin::address::Address;
-use idempotency_admin::drain::check_filter_is_visible;
-use idempotency_manifest::File;
-use idempotency_options::Store;
-use idempotency_runner::{DrainOptions, OwnEnvoy, StoreServiceOptions, stop_limit};
+use idempotency_run::{DrainOptions, OwnEnvoy, StoreServiceOptions, stop_limit};
+use idempotency_settings::Store;
 
 use super::hangup;
 use super::remake::token_variable;

@@ -6,7 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use idempotency::config::{Config, shown};
-use idempotency_runner::{Event, Notice};
+use idempotency_run::{Event, Notice};
 
 use crate::drain_report::{self, Progress};
 use crate::last_output::LastOutput;

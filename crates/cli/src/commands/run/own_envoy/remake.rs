@@ -8,11 +8,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use envoy_yaml::{File, Loaded};
 use idempotency::config::Config;
-use idempotency_lint::check_filled_in;
-use idempotency_manifest::{File, Loaded};
-use idempotency_options::EnvoySection;
-use idempotency_runner::validate_output;
+use idempotency_check::check_filled_in;
+use idempotency_run::validate_output;
+use idempotency_settings::EnvoySection;
 use regex_lite::{Captures, Regex};
 
 use crate::exit::Failure;

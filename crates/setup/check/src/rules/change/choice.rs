@@ -1,7 +1,7 @@
 //! What a route chooses in place of the rules, and whether the chosen rule finds the old records.
 
+use envoy_model::envoy::{FilterPosition, Levels, Route};
 use idempotency::config::Rule;
-use idempotency_model::envoy::{FilterPosition, Levels, Route};
 
 use super::{Kind, rule};
 

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, Manifest, Node, filter_name, namespace};
-use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
-use idempotency_model::envoy::{
+use envoy_model::envoy::spelling::{as_in_dump, with_proto_names};
+use envoy_model::envoy::{
     Cluster, ConnectionManager, Listener, ModuleSettings, RouteCondition, RouteTable,
 };
-use idempotency_model::kubernetes::Resource;
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
+use envoy_model::kubernetes::Resource;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::{Filter, Host, Manifest, Node, filter_name, namespace};
+use idempotency::config::Config;
 use idempotency_redis_client::RedisUrl;
 
 use super::{Change, Kind, Version};

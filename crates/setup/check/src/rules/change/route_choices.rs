@@ -1,10 +1,10 @@
 //! Finds the routes that the files show to take requests away from their rule.
 
+use envoy_model::envoy::{FilterPosition, Route};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::Node;
 use idempotency::config::{Config, Mode, Rule};
-use idempotency_manifest::Node;
-use idempotency_model::envoy::{FilterPosition, Route};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use super::choice::{Choice, choice, keeps_records};
 use super::{describe_life, downtime_advice, route_moves};

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
+use envoy_model::envoy::spelling::{as_in_dump, with_proto_names};
+use envoy_model::envoy::{FilterPosition, Route, RouteCondition, RouteTable};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_model::paths::router::{ListedRoute, Router, RulePaths, sample_host};
+use envoy_model::paths::trie::Hosts;
+use envoy_yaml::{Node, NodeAtPath, may_have_variable};
 use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::authority::Authority;
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
-use idempotency_manifest::{Node, NodeAtPath, may_have_variable};
-use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
-use idempotency_model::envoy::{FilterPosition, Route, RouteCondition, RouteTable};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
-use idempotency_model::paths::router::{ListedRoute, Router, RulePaths, sample_host};
-use idempotency_model::paths::trie::Hosts;
 use serde_json::{Value, json};
 
 use super::choice::{Choice, choice, keeps_records};

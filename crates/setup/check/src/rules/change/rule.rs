@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use envoy_config::scope_parts;
+use envoy_templates::scope_parts;
 use idempotency::config::{
     FingerprintSpec, KeyFormat, KeyPart, KeySyntax, MarkKeys, Mode, OnAbandoned, Rule, ScopePart,
     Unprotectable,

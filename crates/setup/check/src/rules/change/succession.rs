@@ -8,11 +8,11 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
+use envoy_model::automaton::TooComplex;
+use envoy_model::paths::combinations::{self, Budget, Pattern};
 use idempotency::config::{HostPattern, Mode, PathMatcher, Rule};
 use idempotency::http::authority::{Authority, split_port};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
-use idempotency_model::automaton::TooComplex;
-use idempotency_model::paths::combinations::{self, Budget, Pattern};
 
 use super::{Change, Kind, Version, rule};
 

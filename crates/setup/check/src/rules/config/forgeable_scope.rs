@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use envoy_config::run::forwarded_names;
-use envoy_config::{SUBJECT, caller_headers, has_authorization, has_subject};
+use envoy_model::envoy::{FilterPosition, Listener};
+use envoy_model::meaning::{HeaderOrigin, PrecedingFilters};
+use envoy_templates::run::forwarded_names;
+use envoy_templates::{SUBJECT, caller_headers, has_authorization, has_subject};
+use envoy_yaml::{FileKind, Filter, Manifest, Node};
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{FileKind, Filter, Manifest, Node};
-use idempotency_model::envoy::{FilterPosition, Listener};
-use idempotency_model::meaning::{HeaderOrigin, PrecedingFilters};
 
 use super::rules::RuleWarnings;
 use crate::codes::Code;

@@ -11,9 +11,9 @@ pub mod statuses;
 
 use std::net::SocketAddr;
 
-use envoy_config::run::Trust;
+use envoy_templates::run::Trust;
+use envoy_yaml::{File, InputError};
 use idempotency::config::{Config, ConfigWarning};
-use idempotency_manifest::{File, InputError};
 
 use crate::report::allow::{allowed_by_comments, is_allowed};
 use crate::report::{Finding, Report, Severity};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use idempotency_manifest::{Filter, Group, Manifest, Set, Span};
-use idempotency_model::envoy::{ModuleLocation, ModuleSettings};
+use envoy_model::envoy::{ModuleLocation, ModuleSettings};
+use envoy_yaml::{Filter, Group, Manifest, Set, Span};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -4,10 +4,10 @@
 
 use std::collections::HashMap;
 
-use idempotency_manifest::{Filter, Group, Host, Manifest, Set, Span, namespace};
-use idempotency_model::envoy::ConnectionManager;
-use idempotency_model::istio::{ConfigPatch, EnvoyFilter};
-use idempotency_model::kubernetes::{Resource, resources};
+use envoy_model::envoy::ConnectionManager;
+use envoy_model::istio::{ConfigPatch, EnvoyFilter};
+use envoy_model::kubernetes::{Resource, resources};
+use envoy_yaml::{Filter, Group, Host, Manifest, Set, Span, namespace};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,7 +1,7 @@
 //! Finds the rules whose responses are too large for hash records.
 
+use envoy_yaml::Filter;
 use idempotency::config::{Config, Mode, RecordFormat};
-use idempotency_manifest::Filter;
 
 use crate::codes::Code;
 use crate::report::Report;

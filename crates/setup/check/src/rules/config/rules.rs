@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
+use envoy_model::automaton::TooComplex;
+use envoy_model::envoy::FilterPosition;
+use envoy_model::meaning::{Change, Effects};
+use envoy_model::paths::path_set::PathSet;
+use envoy_model::paths::route_table::Destinations;
+use envoy_model::paths::trie::{Hosts, Trie};
+use envoy_yaml::{Filter, Manifest, Span};
 use idempotency::clock::UnixTime;
 use idempotency::config::{Config, HostPattern, Matcher, Mode, Rule};
-use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::automaton::TooComplex;
-use idempotency_model::envoy::FilterPosition;
-use idempotency_model::meaning::{Change, Effects};
-use idempotency_model::paths::path_set::PathSet;
-use idempotency_model::paths::route_table::Destinations;
-use idempotency_model::paths::trie::{Hosts, Trie};
 
 use super::path_mistakes::{self, PathMistake};
 use crate::codes::Code;

@@ -1,7 +1,7 @@
 //! Finds status lists that release the key after the answer of a timeout handler.
 
+use envoy_yaml::Filter;
 use idempotency::config::{Config, Mode, OnFailure, Rule, StatusRules};
-use idempotency_manifest::Filter;
 
 use super::rules::RuleWarnings;
 use super::statuses::is_in_default_list;

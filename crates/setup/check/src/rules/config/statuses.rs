@@ -1,7 +1,7 @@
 //! Finds status lists that replay an answer which only means "try again".
 
+use envoy_yaml::Filter;
 use idempotency::config::{Config, ConfigWarning, StatusMeaning, StatusRules};
-use idempotency_manifest::Filter;
 
 use super::rules::RuleWarnings;
 use crate::codes::Code;

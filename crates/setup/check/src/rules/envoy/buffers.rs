@@ -1,13 +1,13 @@
 //! Checks that Envoy's buffers hold the largest request that a rule reads.
 
+use envoy_model::envoy::{BUFFER, ConnectionManager, Field, RouteLevel, RouteTable, WINDOW};
+use envoy_model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
+use envoy_model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
+use envoy_model::kubernetes::{Kind as _, Resource};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::{Filter, Host, Manifest, Node, NodeAtPath, Span};
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Filter, Host, Manifest, Node, NodeAtPath, Span};
-use idempotency_model::envoy::{BUFFER, ConnectionManager, Field, RouteLevel, RouteTable, WINDOW};
-use idempotency_model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
-use idempotency_model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
-use idempotency_model::kubernetes::{Kind as _, Resource};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use envoy_model::envoy::{Cluster, ConnectionManager, Listener, RouteTable};
+use envoy_model::meaning::{Change, Effects};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::{Filter, Manifest};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{Cluster, ConnectionManager, Listener, RouteTable};
-use idempotency_model::meaning::{Change, Effects};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use super::rewrites;
 use crate::codes::Code;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use envoy_model::envoy::{ConnectionManager, FilterPosition, RouteTable};
+use envoy_model::meaning::{Area, Change, Effects};
+use envoy_yaml::{Filter, Manifest, Span};
 use idempotency::config::{AuthorityPart, BodyPart, Config, KeyPart, PathMatcher, Rule};
-use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, RouteTable};
-use idempotency_model::meaning::{Area, Change, Effects};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
+use envoy_model::envoy::{ConnectionManager, RouteTable};
+use envoy_yaml::{Filter, Manifest};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{ConnectionManager, RouteTable};
 
 use crate::codes::Code;
 use crate::report::Report;

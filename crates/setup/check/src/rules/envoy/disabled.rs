@@ -1,9 +1,9 @@
 //! Finds a filter that Envoy's `disabled` switches off in its chain, and that no route enables.
 
+use envoy_model::envoy::{FilterPosition, HttpFilter};
+use envoy_model::paths::route_table;
+use envoy_yaml::{Filter, Manifest};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{FilterPosition, HttpFilter};
-use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,9 +1,9 @@
 //! Checks that Envoy keeps the metrics that the alerts and the dashboard need.
 
+use envoy_model::automaton::Automaton;
+use envoy_model::envoy::{KeptStats, ModuleSettings, StatsMatcher};
+use envoy_yaml::{Filter, Manifest, Span};
 use idempotency::metrics::{Counter, Gauge, Histogram};
-use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::automaton::Automaton;
-use idempotency_model::envoy::{KeptStats, ModuleSettings, StatsMatcher};
 
 use crate::codes::Code;
 use crate::report::Report;

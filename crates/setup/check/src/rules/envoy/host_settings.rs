@@ -1,13 +1,11 @@
 //! Checks the filter's loading options, connection manager and listener.
 
+use envoy_model::envoy::{ConnectionManager, Field, FilterPosition, HttpFilter, ModuleSettings};
+use envoy_model::gateway::EnvoyPatchPolicy;
+use envoy_model::kubernetes::resources;
+use envoy_model::meaning::Detours;
+use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
-use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::{
-    ConnectionManager, Field, FilterPosition, HttpFilter, ModuleSettings,
-};
-use idempotency_model::gateway::EnvoyPatchPolicy;
-use idempotency_model::kubernetes::resources;
-use idempotency_model::meaning::Detours;
 
 use super::buffers;
 use crate::codes::Code;
@@ -271,7 +269,7 @@ fn check_capabilities(filter: &Filter, report: &mut Report) {
         return;
     };
 
-    let missing: Vec<&str> = envoy_config::capabilities()
+    let missing: Vec<&str> = envoy_templates::capabilities()
         .filter(|name| !allowed.contains(name))
         .collect();
 

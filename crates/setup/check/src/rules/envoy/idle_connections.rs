@@ -1,7 +1,7 @@
 //! Checks that Envoy closes an idle connection before the service does.
 
+use envoy_model::envoy::Cluster;
 use idempotency::config::Config;
-use idempotency_model::envoy::Cluster;
 
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity, with_lines};

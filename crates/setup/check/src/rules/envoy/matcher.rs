@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
+use envoy_model::automaton::{Automaton, TooComplex};
+use envoy_model::envoy::{ConditionId, Matcher, OnMatch, Predicate, PredicateKind};
+use envoy_model::paths::search::{MAX_STATES, rule_pattern};
+use envoy_yaml::{Filter, Span};
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Filter, Span};
-use idempotency_model::automaton::{Automaton, TooComplex};
-use idempotency_model::envoy::{ConditionId, Matcher, OnMatch, Predicate, PredicateKind};
-use idempotency_model::paths::search::{MAX_STATES, rule_pattern};
 use regex_automata::util::primitives::StateID;
 use serde_json::json;
 

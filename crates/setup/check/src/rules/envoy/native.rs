@@ -1,12 +1,12 @@
 //! Checks the requirements of the native module.
 
+use envoy_model::envoy::{Cluster, FilterPosition, ModuleSettings};
+use envoy_model::execution::ExecutionTarget;
+use envoy_yaml::{Filter, Manifest};
 use idempotency::config::Config;
 use idempotency::request::native_attributes::{
     CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable,
 };
-use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{Cluster, FilterPosition, ModuleSettings};
-use idempotency_model::execution::ExecutionTarget;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use envoy_model::envoy::{FilterPosition, HttpFilter, ModuleSettings, MoveTo};
+use envoy_model::meaning::Hop;
+use envoy_model::paths::overlap::Overlap;
+use envoy_yaml::{Filter, Manifest, Span};
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
-use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::envoy::{FilterPosition, HttpFilter, ModuleSettings, MoveTo};
-use idempotency_model::meaning::Hop;
-use idempotency_model::paths::overlap::Overlap;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -3,10 +3,10 @@
 
 use std::collections::HashSet;
 
+use envoy_model::envoy::{Cluster, ConnectionManager, Listener, OverloadManager, RouteTable};
+use envoy_model::execution::ExecutionTarget;
+use envoy_yaml::Manifest;
 use idempotency::config::{Config, MIN_EXECUTION_BYTES, StoreConfig};
-use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{Cluster, ConnectionManager, Listener, OverloadManager, RouteTable};
-use idempotency_model::execution::ExecutionTarget;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,10 +1,10 @@
 //! Finds filters that change the route, so that a request takes another than the one that the
 //! filter saw.
 
+use envoy_model::envoy::{FilterPosition, HttpFilter, RouteTable, contains_grpc_lua};
+use envoy_model::paths::route_table::{self, VisitedRoute};
+use envoy_yaml::{Filter, Manifest, NodeAtPath};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest, NodeAtPath};
-use idempotency_model::envoy::{FilterPosition, HttpFilter, RouteTable, contains_grpc_lua};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use super::second_choice;
 use crate::codes::Code;

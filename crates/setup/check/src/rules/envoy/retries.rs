@@ -3,14 +3,14 @@
 //!
 //! A gap is a reason why the guard fails to stop them on a route.
 
-use idempotency::config::{Config, Mode, Rule};
-use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::envoy::{
+use envoy_model::envoy::{
     Cluster, ConnectionManager, FilterPosition, GuardGap, GuardNeed, HttpFilter, RefusedStreams,
     RetryControl, Risk, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES,
 };
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::VisitedRoute;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table::VisitedRoute;
+use envoy_yaml::{Filter, Manifest, Span};
+use idempotency::config::{Config, Mode, Rule};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use envoy_model::envoy::path_rewrite::PathRewrite;
+use envoy_model::envoy::{Cluster, ConnectionManager, Route};
+use envoy_model::paths::path_set::PathSet;
+use envoy_model::paths::route_index::{RouteIndex, matched_path, takes};
+use envoy_model::paths::route_table::{self, VisitedRoute};
+use envoy_yaml::Manifest;
 use idempotency::config::{Config, PathMatcher, Rule};
-use idempotency_manifest::Manifest;
-use idempotency_model::envoy::path_rewrite::PathRewrite;
-use idempotency_model::envoy::{Cluster, ConnectionManager, Route};
-use idempotency_model::paths::path_set::PathSet;
-use idempotency_model::paths::route_index::{RouteIndex, matched_path, takes};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,13 +1,11 @@
 //! Checks the routes that covered requests take.
 
+use envoy_model::envoy::{Cluster, ConnectionManager, GuardNeed, HttpFilter, Route, RouteTable};
+use envoy_model::istio::{PatchContent, PatchedProxies, PatchedProxy};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table::{self, VisitedRoute};
+use envoy_yaml::{Chain, Filter, Manifest, NodeAtPath};
 use idempotency::config::Config;
-use idempotency_manifest::{Chain, Filter, Manifest, NodeAtPath};
-use idempotency_model::envoy::{
-    Cluster, ConnectionManager, GuardNeed, HttpFilter, Route, RouteTable,
-};
-use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use super::idle_connections;
 use super::retries::RetryCheck;

@@ -4,12 +4,12 @@
 //! The module sets a header for that, so Envoy chooses the route again, by the request as the
 //! earlier filters have left it.
 
+use envoy_model::envoy::{FilterPosition, Route};
+use envoy_model::meaning::{Area, Change, Effects};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::NodeAtPath;
 use idempotency::config::{Mode, Rule};
-use idempotency_manifest::NodeAtPath;
-use idempotency_model::envoy::{FilterPosition, Route};
-use idempotency_model::meaning::{Area, Change, Effects};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -2,13 +2,13 @@
 
 use std::cell::LazyCell;
 
-use envoy_config::blocks::Uncovered;
+use envoy_model::envoy::{FilterPosition, HttpFilter, Matcher, RouteAction};
+use envoy_model::meaning::{Change, Effects};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table::{self, VisitedRoute};
+use envoy_templates::blocks::Uncovered;
+use envoy_yaml::{Filter, Manifest};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{FilterPosition, HttpFilter, Matcher, RouteAction};
-use idempotency_model::meaning::{Change, Effects};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use super::client_choices::WITHOUT_PREFIX;
 use super::matcher::{may_skip_rule, skips_paths};

@@ -1,8 +1,8 @@
 //! Warns of the values that the other checks can't read, and therefore treat as absent.
 
+use envoy_model::envoy::unreadable_values;
+use envoy_yaml::{Cause, Manifest};
 use idempotency::config::Config;
-use idempotency_manifest::{Cause, Manifest};
-use idempotency_model::envoy::unreadable_values;
 
 use crate::codes::Code;
 use crate::report::Report;

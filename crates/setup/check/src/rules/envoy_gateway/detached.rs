@@ -1,13 +1,13 @@
 //! Finds the policies that a detached request would lose under Envoy Gateway.
 
-use idempotency::config::Config;
-use idempotency_manifest::Node;
-use idempotency_model::execution::ExecutionTarget;
-use idempotency_model::gateway::{
+use envoy_model::execution::ExecutionTarget;
+use envoy_model::gateway::{
     Attachment, BackendTrafficPolicy, ClientTrafficPolicy, HttpRoute, ProxySettings, SecurityPolicy,
 };
-use idempotency_model::kubernetes::Index;
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::kubernetes::Index;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_yaml::Node;
+use idempotency::config::Config;
 
 use crate::codes::Code;
 use crate::report::Report;

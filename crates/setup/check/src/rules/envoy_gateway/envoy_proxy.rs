@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use envoy_model::gateway::{Attachment, EnvoyProxy, Gate, Merging, ProxySettings};
+use envoy_model::kubernetes::{Index, Location};
+use envoy_yaml::Filter;
 use idempotency::config::Config;
-use idempotency_manifest::Filter;
-use idempotency_model::gateway::{Attachment, EnvoyProxy, Gate, Merging, ProxySettings};
-use idempotency_model::kubernetes::{Index, Location};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -15,12 +15,12 @@ mod unread;
 
 use std::time::Duration;
 
+use envoy_model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
+use envoy_model::kubernetes::Index;
+use envoy_model::nearby::Roots;
+use envoy_model::target_proxies::TargetProxies;
+use envoy_yaml::Filter;
 use idempotency::config::Config;
-use idempotency_manifest::Filter;
-use idempotency_model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
-use idempotency_model::kubernetes::Index;
-use idempotency_model::nearby::Roots;
-use idempotency_model::target_proxies::TargetProxies;
 
 use super::envoy::hidden_metrics;
 use super::grpc;

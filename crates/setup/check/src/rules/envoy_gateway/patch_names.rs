@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::Manifest;
-use idempotency_model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, GatewayClass, JsonPatch};
-use idempotency_model::kubernetes::{Kind, resources};
+use envoy_model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, GatewayClass, JsonPatch};
+use envoy_model::kubernetes::{Kind, resources};
+use envoy_yaml::Manifest;
 
 use crate::codes::Code;
 use crate::report::Report;

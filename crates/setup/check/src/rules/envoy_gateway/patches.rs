@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency_model::envoy::{BUFFER, WINDOW};
-use idempotency_model::gateway::{
+use envoy_model::envoy::{BUFFER, WINDOW};
+use envoy_model::gateway::{
     Attachment, ClientTrafficPolicy, EnvoyPatchPolicy, Gateway, GatewayClass, Listener, Merging,
 };
-use idempotency_model::kubernetes::{Index, Kind};
+use envoy_model::kubernetes::{Index, Kind};
 
 use crate::codes::Code;
 use crate::report::Report;

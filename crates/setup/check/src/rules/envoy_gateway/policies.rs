@@ -1,13 +1,13 @@
 //! Checks that Envoy Gateway applies the filter's policy, and that this policy switches off no
 //! other.
 
-use idempotency::config::Config;
-use idempotency_manifest::Filter;
-use idempotency_model::gateway::{
+use envoy_model::gateway::{
     Attachment, EnvoyExtensionPolicy, ExtensionList, Level, Neighbour, Target,
 };
-use idempotency_model::kubernetes::Index;
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::kubernetes::Index;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_yaml::Filter;
+use idempotency::config::Config;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,9 +1,9 @@
 //! Finds the embedded store on Gateways that have several pods.
 
+use envoy_model::gateway::{Attachment, EnvoyProxy, ProxySettings};
+use envoy_model::kubernetes::Index;
+use envoy_yaml::Filter;
 use idempotency::config::Config;
-use idempotency_manifest::Filter;
-use idempotency_model::gateway::{Attachment, EnvoyProxy, ProxySettings};
-use idempotency_model::kubernetes::Index;
 
 use crate::report::Report;
 use crate::rules::mesh::replicas::{self, SeveralPods};

@@ -1,11 +1,11 @@
 //! Lists the fields of Envoy Gateway's resources that may matter but that no check reads.
 
-use idempotency_model::gateway::known_fields::ENVOY_GATEWAY;
-use idempotency_model::gateway::{
+use envoy_model::gateway::known_fields::ENVOY_GATEWAY;
+use envoy_model::gateway::{
     BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, EnvoyPatchPolicy, EnvoyProxy,
     Gateway, Policy, SecurityPolicy,
 };
-use idempotency_model::kubernetes::{Index, Kind};
+use envoy_model::kubernetes::{Index, Kind};
 
 use crate::report::Report;
 use crate::rules::mesh::unread::{list_foreign_api, list_unchecked, list_unchecked_settings};

@@ -1,9 +1,9 @@
 //! Reports what a detached request needs from the listener for clients, and the execution listener
 //! lacks.
 
-use idempotency_manifest::Span;
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable};
-use idempotency_model::meaning::{Difference, RouteChecker, Routing, Verdict};
+use envoy_model::envoy::{ConnectionManager, HttpFilter, RouteTable};
+use envoy_model::meaning::{Difference, RouteChecker, Routing, Verdict};
+use envoy_yaml::Span;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,8 +1,8 @@
 //! Checks that a pinned execution listener has a true copy of each detached route.
 
-use envoy_config::blocks::Pinning;
-use idempotency_manifest::NodeAtPath;
-use idempotency_model::envoy::{HttpFilter, Levels, Route};
+use envoy_model::envoy::{HttpFilter, Levels, Route};
+use envoy_templates::blocks::Pinning;
+use envoy_yaml::NodeAtPath;
 use serde_json::{Value, json};
 
 use super::routes_and_filters::route_effect;

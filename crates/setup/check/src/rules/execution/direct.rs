@@ -4,17 +4,17 @@
 //! A direct execution (`detached_direct`) is sent by the filter straight to the route's cluster,
 //! past later filters and the route's own settings.
 
-use idempotency::config::{Config, Mode};
-use idempotency_manifest::{Filter, Host, Manifest, NodeAtPath, Span};
-use idempotency_model::envoy::{
+use envoy_model::envoy::{
     Cluster, ConnectionManager, Destination, Field, FilterPosition, HttpFilter, MoveTo, Route,
     RouteAction, RouteTable,
 };
-use idempotency_model::gateway::HttpRoute;
-use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
-use idempotency_model::kubernetes::{Kind as _, Resource};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
+use envoy_model::gateway::HttpRoute;
+use envoy_model::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
+use envoy_model::kubernetes::{Kind as _, Resource};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::{Filter, Host, Manifest, NodeAtPath, Span};
+use idempotency::config::{Config, Mode};
 
 use crate::codes::Code;
 use crate::report::Report;

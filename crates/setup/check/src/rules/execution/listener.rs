@@ -4,16 +4,16 @@ use std::collections::HashMap;
 use std::ptr;
 use std::time::Duration;
 
-use envoy_config::blocks::covers_custom_method;
-use envoy_config::max_client_wait;
+use envoy_model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Listener};
+use envoy_model::execution::ExecutionTarget;
+use envoy_templates::blocks::covers_custom_method;
+use envoy_templates::max_client_wait;
+use envoy_yaml::{Filter, Host, Manifest, Node, NodeAtPath};
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
-use idempotency_manifest::{Filter, Host, Manifest, Node, NodeAtPath};
-use idempotency_model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Listener};
-use idempotency_model::execution::ExecutionTarget;
 
 use super::{context, copies, routes_and_filters};
-use idempotency_model::paths::overlap::Overlap;
+use envoy_model::paths::overlap::Overlap;
 
 use crate::codes::Code;
 use crate::report::Report;

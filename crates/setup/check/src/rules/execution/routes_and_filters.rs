@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use idempotency::config::camel_case;
-use idempotency_manifest::{Node, NodeAtPath, Span};
-use idempotency_model::envoy::{
+use envoy_model::envoy::{
     ConnectionManager, FilterPosition, HttpFilter, Levels, MoveTo, RouteTable,
 };
-use idempotency_model::paths::overlap::Overlap;
-use idempotency_model::paths::trie::Hosts;
+use envoy_model::paths::overlap::Overlap;
+use envoy_model::paths::trie::Hosts;
+use envoy_yaml::{Node, NodeAtPath, Span};
+use idempotency::config::camel_case;
 use serde_json::{Map, Value, json};
 
 use crate::codes::Code;

@@ -3,14 +3,14 @@
 
 use std::collections::HashMap;
 
-use envoy_config::blocks::Pinning;
-use idempotency::http::retry_guard;
-use idempotency_manifest::{Node, NodeAtPath};
-use idempotency_model::envoy::{
+use envoy_model::envoy::{
     ConnectionManager, FilterPosition, HttpFilter, Levels, Route, RouteTable, SAFE_RETRIES,
     TRY_LIMITS, VirtualHost, safe_part_of,
 };
-use idempotency_model::paths::route_table::VisitedRoute;
+use envoy_model::paths::route_table::VisitedRoute;
+use envoy_templates::blocks::Pinning;
+use envoy_yaml::{Node, NodeAtPath};
+use idempotency::http::retry_guard;
 use serde_json::{Value, json};
 
 use super::routes_and_filters::has_same_config;

@@ -1,10 +1,10 @@
 //! Looks for the Lua filter in one of Envoy's filter chains.
 
+use envoy_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, contains_grpc_lua};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::Manifest;
 use idempotency::config::Config;
-use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, contains_grpc_lua};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use super::lua::{self, Fault, RulePredicate};
 use crate::rules::envoy::matcher;

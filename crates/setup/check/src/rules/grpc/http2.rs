@@ -1,11 +1,11 @@
 //! Checks that the clusters which get covered gRPC calls speak HTTP/2.
 
+use envoy_model::envoy::{Cluster, FilterPosition};
+use envoy_model::execution::ExecutionTarget;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::Manifest;
 use idempotency::config::Config;
-use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{Cluster, FilterPosition};
-use idempotency_model::execution::ExecutionTarget;
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,9 +1,9 @@
 //! Reports the lack of the Lua filter that the Wasm module needs for the replay of a gRPC call.
 
+use envoy_model::envoy::{MatchInput, Matcher, Predicate, PredicateKind};
+use envoy_yaml::{Filter, Span};
 use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::header_names::NEEDS_BODY;
-use idempotency_manifest::{Filter, Span};
-use idempotency_model::envoy::{MatchInput, Matcher, Predicate, PredicateKind};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -3,12 +3,12 @@
 
 use std::cmp::Ordering;
 
+use envoy_model::envoy::contains_grpc_lua;
+use envoy_model::gateway::{EnvoyExtensionPolicy, ExtensionList, ProxySettings};
+use envoy_model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, TrafficExtension};
+use envoy_model::kubernetes::{Resource, resources};
+use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::contains_grpc_lua;
-use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, ProxySettings};
-use idempotency_model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, TrafficExtension};
-use idempotency_model::kubernetes::{Resource, resources};
 
 use super::lua::{self, Fault};
 use crate::report::Report;

@@ -11,9 +11,9 @@ mod mesh;
 pub mod refused;
 mod transcoder;
 
+use envoy_model::envoy::{FilterPosition, MoveTo};
+use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::{FilterPosition, MoveTo};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,10 +1,10 @@
 //! Finds rules that refuse gRPC although the configuration around them is set up for gRPC.
 
+use envoy_model::entries::ANY_METHOD;
+use envoy_model::envoy::{Cluster, FilterPosition, Route, RouteTable};
+use envoy_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
+use envoy_model::paths::route_table;
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
-use idempotency_model::entries::ANY_METHOD;
-use idempotency_model::envoy::{Cluster, FilterPosition, Route, RouteTable};
-use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
-use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
 use crate::report::Report;

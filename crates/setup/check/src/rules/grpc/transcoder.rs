@@ -3,11 +3,11 @@
 //! In front of the transcoder, a JSON call has the API's own path, such as `/payments`. Behind it,
 //! the call has that of its method, such as `/shop.Payments/Create`.
 
-use idempotency::config::Rule;
-use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::{
+use envoy_model::envoy::{
     ConnectionManager, FilterPosition, HttpFilter, MoveTo, RouteTable, find_all,
 };
+use envoy_yaml::{Manifest, Node};
+use idempotency::config::Rule;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,18 +1,14 @@
 //! Finds the extensions that a detached request would skip under Istio, and the ports that would
 //! get another protocol.
 
-use idempotency::config::Config;
-use idempotency_model::gateway::{Gateway, GatewayClass};
-use idempotency_model::istio::{
+use envoy_model::gateway::{Gateway, GatewayClass};
+use envoy_model::istio::{
     ConfigPatch, Context, DestinationRule, EnvoyFilter, Extension, Operation, Proxies, Proxy,
     TrafficExtension, WasmPlugin,
 };
-use idempotency_model::kubernetes::{
-    Index, Kind, Location, Resource, Service, may_be_same_namespace,
-};
-use idempotency_model::meaning::mesh_table::{
-    ALSO_LOST_IN_WAYPOINT, LAST_FILTERS, LOST_IN_SIDECAR,
-};
+use envoy_model::kubernetes::{Index, Kind, Location, Resource, Service, may_be_same_namespace};
+use envoy_model::meaning::mesh_table::{ALSO_LOST_IN_WAYPOINT, LAST_FILTERS, LOST_IN_SIDECAR};
+use idempotency::config::Config;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,9 +1,9 @@
 //! Checks that Istio puts the verified claims of a scope where the filter looks for them.
 
+use envoy_model::istio::{Proxies, RequestAuthentication};
+use envoy_model::kubernetes::Index;
+use envoy_yaml::Filter;
 use idempotency::config::Config;
-use idempotency_manifest::Filter;
-use idempotency_model::istio::{Proxies, RequestAuthentication};
-use idempotency_model::kubernetes::Index;
 
 use crate::report::Report;
 use crate::rules::mesh::jwt::{CODE, REFUSED, metadata_key_locations};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::istio::{
+use envoy_model::istio::{
     ConfigPatch, Context, EnvoyFilter, Mode, Proxies, Proxy, network_type_span,
 };
-use idempotency_model::kubernetes::resources;
+use envoy_model::kubernetes::resources;
+use envoy_yaml::{Filter, Host, Manifest};
 
 use crate::codes::Code;
 use crate::report::Report;

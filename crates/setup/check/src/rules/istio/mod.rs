@@ -16,12 +16,12 @@ mod targets;
 mod unread;
 mod waypoint;
 
+use envoy_model::istio::{Extension, Proxies};
+use envoy_model::kubernetes::Index;
+use envoy_model::nearby::Roots;
+use envoy_model::target_proxies::TargetProxies;
+use envoy_yaml::Filter;
 use idempotency::config::Config;
-use idempotency_manifest::Filter;
-use idempotency_model::istio::{Extension, Proxies};
-use idempotency_model::kubernetes::Index;
-use idempotency_model::nearby::Roots;
-use idempotency_model::target_proxies::TargetProxies;
 
 use super::mesh::{drain, hosts, routes};
 use crate::report::Report;

@@ -1,7 +1,7 @@
 //! Finds Services whose ports Istio gives no HTTP filters, because they are declared as another
 //! protocol.
 
-use idempotency_model::kubernetes::Service;
+use envoy_model::kubernetes::Service;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,9 +1,9 @@
 //! Finds the embedded store on proxies of Istio that have several pods.
 
+use envoy_model::istio::{DestinationRule, Proxies, Proxy};
+use envoy_model::kubernetes::Index;
+use envoy_yaml::Filter;
 use idempotency::config::Config;
-use idempotency_manifest::Filter;
-use idempotency_model::istio::{DestinationRule, Proxies, Proxy};
-use idempotency_model::kubernetes::Index;
 
 use crate::report::Report;
 use crate::rules::mesh::replicas::{self, SeveralPods};

@@ -1,8 +1,8 @@
 //! Finds a `selector` or a `workloadSelector` that matches no proxy.
 
-use idempotency_model::gateway::Gateway;
-use idempotency_model::istio::{Proxies, Proxy, VirtualService, gateway_name, reaches};
-use idempotency_model::kubernetes::Index;
+use envoy_model::gateway::Gateway;
+use envoy_model::istio::{Proxies, Proxy, VirtualService, gateway_name, reaches};
+use envoy_model::kubernetes::Index;
 
 use crate::codes::Code;
 use crate::report::Report;

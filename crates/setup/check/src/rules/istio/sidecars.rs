@@ -1,7 +1,7 @@
 //! Checks that the pods of a selector have a sidecar that reads their requests as HTTP.
 
-use idempotency_model::istio::{NoSidecar, Proxies, Proxy};
-use idempotency_model::kubernetes::{Index, Service};
+use envoy_model::istio::{NoSidecar, Proxies, Proxy};
+use envoy_model::kubernetes::{Index, Service};
 
 use super::ports;
 use crate::codes::Code;

@@ -1,8 +1,8 @@
 //! Finds `targetRefs` that Istio attaches nothing to.
 
-use idempotency_model::gateway::{Gateway, GatewayClass};
-use idempotency_model::istio::{EnvoyFilter, Extension, IstioGateway};
-use idempotency_model::kubernetes::{Index, Kind};
+use envoy_model::gateway::{Gateway, GatewayClass};
+use envoy_model::istio::{EnvoyFilter, Extension, IstioGateway};
+use envoy_model::kubernetes::{Index, Kind};
 
 use crate::codes::Code;
 use crate::report::Report;

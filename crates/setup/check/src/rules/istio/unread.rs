@@ -1,8 +1,8 @@
 //! Lists the fields of Istio's resources that may matter but that no check reads.
 
-use idempotency_model::istio::Proxies;
-use idempotency_model::istio::known_fields::{LOADER, NETWORKING};
-use idempotency_model::kubernetes::Index;
+use envoy_model::istio::Proxies;
+use envoy_model::istio::known_fields::{LOADER, NETWORKING};
+use envoy_model::kubernetes::Index;
 
 use crate::report::Report;
 use crate::rules::mesh::unread::{

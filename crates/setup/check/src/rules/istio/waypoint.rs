@@ -1,13 +1,13 @@
 //! Checks that the requests of a Service pass the filter in its waypoint, and that the waypoint can
 //! reach the store.
 
-use idempotency::config::Config;
-use idempotency_manifest::Filter;
-use idempotency_model::gateway::Gateway;
-use idempotency_model::istio::{
+use envoy_model::gateway::Gateway;
+use envoy_model::istio::{
     Proxies, Proxy, REFERENCED_SERVICES, USE_CANARY, WAYPOINT_FOR, parse_outbound_cluster,
 };
-use idempotency_model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
+use envoy_model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
+use envoy_yaml::Filter;
+use idempotency::config::Config;
 
 use super::ports::{self, NEVER};
 use crate::codes::Code;

@@ -4,14 +4,14 @@
 //! A backend counts as protected if a route that is meant to have the filter sends it covered
 //! requests.
 
+use envoy_model::entries::{RouteEntry, Source};
+use envoy_model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
+use envoy_model::kubernetes::{ById, Id, Index, is_same_id};
+use envoy_model::nearby::Roots;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::target_proxies::TargetProxies;
+use envoy_yaml::Filter;
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::Filter;
-use idempotency_model::entries::{RouteEntry, Source};
-use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
-use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
-use idempotency_model::nearby::Roots;
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::target_proxies::TargetProxies;
 
 use super::hosts;
 use super::matches::covered_entries;

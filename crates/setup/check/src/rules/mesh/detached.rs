@@ -4,11 +4,11 @@
 //! Some settings work only with the client's connection or with the filters of the clients'
 //! listener. The execution listener has neither.
 
-use idempotency_manifest::Span;
-use idempotency_model::entries::{RouteEntry, Source};
-use idempotency_model::istio::DestinationRule;
-use idempotency_model::kubernetes::{Index, Resource};
-use idempotency_model::meaning::unknown_commands;
+use envoy_model::entries::{RouteEntry, Source};
+use envoy_model::istio::DestinationRule;
+use envoy_model::kubernetes::{Index, Resource};
+use envoy_model::meaning::unknown_commands;
+use envoy_yaml::Span;
 
 use super::unread::list_unchecked;
 use crate::codes::Code;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use envoy_yaml::Filter;
 use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, StoreConfig};
-use idempotency_manifest::Filter;
 
 use crate::codes::Code;
 use crate::report::Report;

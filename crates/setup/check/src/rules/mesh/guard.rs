@@ -3,14 +3,14 @@
 //! The module gives a claimed inline request one attempt. With detached rules, each execution listener
 //! also needs the retry guard, which the Helm chart sets up.
 
+use envoy_model::envoy::{Guard, GuardGap};
+use envoy_model::execution::ExecutionTarget;
+use envoy_model::gateway::{Attachment, EnvoyPatchPolicy, GrpcRoute, JsonPatch, Route};
+use envoy_model::istio::{Context, EnvoyFilter, Proxies, service_of_host};
+use envoy_model::kubernetes::{Id, Index, is_same_id};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::target_proxies::TargetProxies;
 use idempotency::config::{Config, Mode, Rule};
-use idempotency_model::envoy::{Guard, GuardGap};
-use idempotency_model::execution::ExecutionTarget;
-use idempotency_model::gateway::{Attachment, EnvoyPatchPolicy, GrpcRoute, JsonPatch, Route};
-use idempotency_model::istio::{Context, EnvoyFilter, Proxies, service_of_host};
-use idempotency_model::kubernetes::{Id, Index, is_same_id};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::target_proxies::TargetProxies;
 
 use super::matches::{http_rule_may_take, target_overlap};
 

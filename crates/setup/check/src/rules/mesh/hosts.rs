@@ -1,8 +1,8 @@
 //! Finds `hosts` of rules that let a client leave the rule by another `Host` header.
 
+use envoy_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
+use envoy_yaml::Filter;
 use idempotency::config::{Config, HostPattern, Mode, PathMatcher, Rule};
-use idempotency_manifest::Filter;
-use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use envoy_yaml::{Filter, Span};
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::{Filter, Span};
 
 use crate::codes::Code;
 use crate::rules::envoy::order::metadata_keys;

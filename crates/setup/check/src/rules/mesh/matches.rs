@@ -1,12 +1,12 @@
 //! Compares the routes of a mesh with the filter's rules.
 
+use envoy_model::entries::{RouteEntry, Source, matches, overlap};
+use envoy_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, Target};
+use envoy_model::istio::VirtualRoute;
+use envoy_model::kubernetes::Index;
+use envoy_model::nearby::Roots;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
 use idempotency::config::Config;
-use idempotency_model::entries::{RouteEntry, Source, matches, overlap};
-use idempotency_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, Target};
-use idempotency_model::istio::VirtualRoute;
-use idempotency_model::kubernetes::Index;
-use idempotency_model::nearby::Roots;
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
 
 use super::shadowing;
 

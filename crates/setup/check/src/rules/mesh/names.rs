@@ -1,10 +1,10 @@
 //! Checks that the mesh makes a cluster with the name that the store has.
 
+use envoy_model::gateway::Backend;
+use envoy_model::istio::{EnvoyFilter, parse_outbound_cluster};
+use envoy_model::kubernetes::Resource;
+use envoy_yaml::{Filter, Host, Manifest, Span};
 use idempotency::config::RedisConfig;
-use idempotency_manifest::{Filter, Host, Manifest, Span};
-use idempotency_model::gateway::Backend;
-use idempotency_model::istio::{EnvoyFilter, parse_outbound_cluster};
-use idempotency_model::kubernetes::Resource;
 
 use crate::codes::Code;
 use crate::report::Report;

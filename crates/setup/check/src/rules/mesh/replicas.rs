@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use envoy_model::kubernetes::{Autoscaler, ById, Index, Resource, Scaling, Workload};
+use envoy_yaml::Filter;
 use idempotency::config::{Config, StoreConfig};
-use idempotency_manifest::Filter;
-use idempotency_model::kubernetes::{Autoscaler, ById, Index, Resource, Scaling, Workload};
 
 use super::severity::error_unless;
 use crate::codes::Code;

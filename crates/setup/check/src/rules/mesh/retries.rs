@@ -1,11 +1,11 @@
 //! Reports the model's verdict on the retries and mirrors in the route resources of Istio and Envoy
 //! Gateway.
 
-use idempotency_manifest::Span;
-use idempotency_model::entries::{RouteEntry, Source};
-use idempotency_model::envoy::GuardGap;
-use idempotency_model::gateway::BackendTrafficPolicy;
-use idempotency_model::mesh_retries::{Located, MeshRisk, MeshVerdict, UnsafeRetries};
+use envoy_model::entries::{RouteEntry, Source};
+use envoy_model::envoy::GuardGap;
+use envoy_model::gateway::BackendTrafficPolicy;
+use envoy_model::mesh_retries::{Located, MeshRisk, MeshVerdict, UnsafeRetries};
+use envoy_yaml::Span;
 
 use crate::codes::Code;
 use crate::rules::resending::{MIRROR_ADVICE, MIRRORED};

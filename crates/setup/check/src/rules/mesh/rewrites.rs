@@ -4,12 +4,12 @@
 //! `/payments` therefore runs payments unprotected. The chart's `_check-rewrites.tpl` does the
 //! same.
 
+use envoy_model::entries::{RouteEntry, Source};
+use envoy_model::gateway::HttpRoute;
+use envoy_model::kubernetes::{ById, Id, Index, is_same_id};
+use envoy_model::paths::overlap::{RouteMatch, RoutePath, RuleSet};
+use envoy_model::rewrite::{Rewrite, regex_beginning};
 use idempotency::config::{PathMatcher, Rule};
-use idempotency_model::entries::{RouteEntry, Source};
-use idempotency_model::gateway::HttpRoute;
-use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
-use idempotency_model::paths::overlap::{RouteMatch, RoutePath, RuleSet};
-use idempotency_model::rewrite::{Rewrite, regex_beginning};
 
 use super::bypass::Protection;
 use crate::codes::Code;

@@ -3,15 +3,15 @@
 //! Such a table causes no error. The requests take another table and run inline instead of
 //! detached.
 
+use envoy_model::entries::{RouteEntry, Source};
+use envoy_model::execution::ExecutionTarget;
+use envoy_model::gateway::{Gateway, Listener, Merging};
+use envoy_model::istio::{IstioGateway, Server, VirtualService};
+use envoy_model::kubernetes::{Index, Location, Resource, is_same_id};
+use envoy_model::nearby::Roots;
+use envoy_model::paths::overlap::RuleSet;
+use envoy_model::target_proxies::TargetProxies;
 use idempotency::config::Config;
-use idempotency_model::entries::{RouteEntry, Source};
-use idempotency_model::execution::ExecutionTarget;
-use idempotency_model::gateway::{Gateway, Listener, Merging};
-use idempotency_model::istio::{IstioGateway, Server, VirtualService};
-use idempotency_model::kubernetes::{Index, Location, Resource, is_same_id};
-use idempotency_model::nearby::Roots;
-use idempotency_model::paths::overlap::RuleSet;
-use idempotency_model::target_proxies::TargetProxies;
 
 use super::matches::covered_entries;
 use crate::codes::Code;

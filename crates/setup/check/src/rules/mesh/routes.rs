@@ -4,15 +4,15 @@
 use std::cell::LazyCell;
 use std::time::Duration;
 
+use envoy_model::entries::{RouteEntry, Source, overlap};
+use envoy_model::envoy::{GuardGap, names_retry_header};
+use envoy_model::gateway::{BackendTrafficPolicy, GrpcRoute, HttpRoute};
+use envoy_model::istio::VirtualService;
+use envoy_model::kubernetes::{Id, Index};
+use envoy_model::nearby::Roots;
+use envoy_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
+use envoy_model::target_proxies::TargetProxies;
 use idempotency::config::Config;
-use idempotency_model::entries::{RouteEntry, Source, overlap};
-use idempotency_model::envoy::{GuardGap, names_retry_header};
-use idempotency_model::gateway::{BackendTrafficPolicy, GrpcRoute, HttpRoute};
-use idempotency_model::istio::VirtualService;
-use idempotency_model::kubernetes::{Id, Index};
-use idempotency_model::nearby::Roots;
-use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
-use idempotency_model::target_proxies::TargetProxies;
 
 use super::guard::GatewayGuard;
 use super::matches::target_overlap;

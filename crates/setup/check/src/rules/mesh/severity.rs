@@ -1,7 +1,7 @@
 //! Reports a fault as an error if the files prove it, and otherwise as a warning that says why they
 //! don't.
 
-use idempotency_manifest::Span;
+use envoy_yaml::Span;
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,12 +1,12 @@
 //! Finds the routes that match the paths of all rules. Later or shorter routes then get only other
 //! spellings of those paths.
 
+use envoy_model::entries::{MergedCondition, RouteEntry, Source};
+use envoy_model::gateway::HttpRoute;
+use envoy_model::istio::VirtualMatch;
+use envoy_model::nearby::Roots;
+use envoy_model::paths::overlap::{RouteMatch, RoutePath};
 use idempotency::config::{Config, PathMatcher};
-use idempotency_model::entries::{MergedCondition, RouteEntry, Source};
-use idempotency_model::gateway::HttpRoute;
-use idempotency_model::istio::VirtualMatch;
-use idempotency_model::nearby::Roots;
-use idempotency_model::paths::overlap::{RouteMatch, RoutePath};
 
 /// Pairs each entry with whether another entry of its root shadows it.
 pub fn mark<'a, 'm>(roots: &Roots<'a, 'm>, config: &Config) -> Vec<(&'a RouteEntry<'m>, bool)> {

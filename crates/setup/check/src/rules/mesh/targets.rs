@@ -1,6 +1,6 @@
 //! Checks that the target of a policy or a plugin exists, in the right namespace.
 
-use idempotency_model::kubernetes::{Index, Resource};
+use envoy_model::kubernetes::{Index, Resource};
 
 use crate::codes::Code;
 use crate::report::Report;

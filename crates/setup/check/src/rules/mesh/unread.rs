@@ -1,10 +1,10 @@
 //! Names the fields that may decide whether a proxy exists, which hosts it serves or which settings
 //! it takes, and that no check reads.
 
-use idempotency_model::gateway::known_fields::GATEWAY_API;
-use idempotency_model::gateway::{Gateway, GatewayClass, Route};
-use idempotency_model::kubernetes::{Index, Kind, KnownFields, Resource, Service};
-use idempotency_model::meaning::mesh_table::KNOWN_FIELDS;
+use envoy_model::gateway::known_fields::GATEWAY_API;
+use envoy_model::gateway::{Gateway, GatewayClass, Route};
+use envoy_model::kubernetes::{Index, Kind, KnownFields, Resource, Service};
+use envoy_model::meaning::mesh_table::KNOWN_FIELDS;
 
 use crate::report::Report;
 

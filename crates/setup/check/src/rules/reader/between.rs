@@ -1,8 +1,8 @@
 //! Knows what each kind of filter does to a request on its way from the reader to the idempotency
 //! filter.
 
-use idempotency_manifest::Span;
-use idempotency_model::envoy::HttpFilter;
+use envoy_model::envoy::HttpFilter;
+use envoy_yaml::Span;
 
 use crate::codes::Code;
 use crate::report::Report;

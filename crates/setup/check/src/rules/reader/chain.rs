@@ -1,10 +1,10 @@
 //! Compares a reader and a filter in one of Envoy's filter chains.
 
+use envoy_model::envoy::{FilterPosition, HttpFilter, Levels, Matcher};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
+use envoy_yaml::{Filter, Manifest, Node, Span};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest, Node, Span};
-use idempotency_model::envoy::{FilterPosition, HttpFilter, Levels, Matcher};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
 
 use super::between::{Between, Effect};
 use super::position::ReaderPosition;

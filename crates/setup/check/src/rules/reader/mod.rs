@@ -10,10 +10,10 @@ mod position;
 
 use std::collections::BTreeSet;
 
+use envoy_model::envoy::FilterPosition;
+use envoy_model::kubernetes::Resource;
+use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::{BodyFrom, Config};
-use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::FilterPosition;
-use idempotency_model::kubernetes::Resource;
 
 use self::position::ReaderPosition;
 use super::envoy::host_settings;

@@ -1,8 +1,8 @@
 //! Compares a reader and a filter that the patches of Istio's `EnvoyFilter`s insert.
 
-use idempotency_manifest::{Filter, Manifest, Node};
-use idempotency_model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, Selection};
-use idempotency_model::kubernetes::resources;
+use envoy_model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, Selection};
+use envoy_model::kubernetes::resources;
+use envoy_yaml::{Filter, Manifest, Node};
 
 use super::between::{Between, Effect};
 use super::plugins::selection_mismatch;

@@ -3,10 +3,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList};
-use idempotency_model::istio::{Extension, TrafficExtension, WasmPlugin};
-use idempotency_model::kubernetes::resources;
+use envoy_model::gateway::{EnvoyExtensionPolicy, ExtensionList};
+use envoy_model::istio::{Extension, TrafficExtension, WasmPlugin};
+use envoy_model::kubernetes::resources;
+use envoy_yaml::{Filter, Manifest};
 
 use super::between::Between;
 use super::position::ReaderPosition;

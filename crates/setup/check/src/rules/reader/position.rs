@@ -1,6 +1,6 @@
 //! Where one reader is, relative to one filter.
 
-use idempotency_manifest::Span;
+use envoy_yaml::Span;
 
 use super::between::Between;
 

@@ -4,9 +4,9 @@
 //! The Wasm module can't open a socket, so it sends a gRPC stream to a cluster that strips the
 //! framing and passes the bytes to an internal listener with `redis_proxy`.
 
+use envoy_model::envoy::{Address, Cluster, Listener, RedisProxy};
+use envoy_yaml::{Filter, Host, Manifest, Span};
 use idempotency::config::RedisConfig;
-use idempotency_manifest::{Filter, Host, Manifest, Span};
-use idempotency_model::envoy::{Address, Cluster, Listener, RedisProxy};
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -165,7 +165,7 @@ fn check_transport(cluster: Cluster<'_>, report: &mut Report) {
     }
 
     let filters = cluster.http_filters();
-    let framing = envoy_config::framing();
+    let framing = envoy_templates::framing();
     if !matches!(filters.as_slice(), [first, _codec] if first.inline_wasm().value == Some(&*framing))
     {
         let span = filters

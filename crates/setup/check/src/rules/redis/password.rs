@@ -1,7 +1,7 @@
 //! Checks the credentials for Redis, which Envoy sends byte for byte.
 
-use idempotency_manifest::{File, Group, Set, Span, limits};
-use idempotency_model::envoy::{Cluster, DataSource};
+use envoy_model::envoy::{Cluster, DataSource};
+use envoy_yaml::{File, Group, Set, Span, limits};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,11 +1,11 @@
 //! Checks the way to the store service, and its token.
 
+use envoy_model::envoy::{Cluster, ModuleSettings};
+use envoy_model::gateway::backend_service;
+use envoy_model::istio::{DestinationRule, parse_outbound_cluster};
+use envoy_model::kubernetes::{Service, ServicePort, resources};
+use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::{RedisConfig, ServiceConfig};
-use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::{Cluster, ModuleSettings};
-use idempotency_model::gateway::backend_service;
-use idempotency_model::istio::{DestinationRule, parse_outbound_cluster};
-use idempotency_model::kubernetes::{Service, ServicePort, resources};
 
 use super::link;
 use crate::codes::Code;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use idempotency_manifest::{Filter, Manifest, NodeAtPath, Span};
+use envoy_yaml::{Filter, Manifest, NodeAtPath, Span};
 use serde_json::Value;
 
 use super::{Chains, Instance, Pair, report_changes};

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use envoy_model::envoy::{ConnectionManager, FilterPosition, HttpFilter};
+use envoy_yaml::{Filter, Host, InputError, Lookup, Manifest, Set, Span};
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Host, InputError, Lookup, Manifest, Set, Span};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter};
 
 use self::chain_moves::ChainPlace;
 use super::listener::chains::Chains;
@@ -233,7 +233,7 @@ fn instances(set: &Set) -> Vec<Instance<'_>> {
             group: found.group,
             manifest: found.manifest,
             filter: found.filter,
-            config: idempotency_manifest::load_deployed(&found.filter.plugin.json),
+            config: envoy_yaml::load_deployed(&found.filter.plugin.json),
             chain: ChainPlace::new(found.group, found.manifest, found.filter, &mut listeners),
         })
         .collect()

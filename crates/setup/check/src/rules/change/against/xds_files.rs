@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 
-use idempotency_manifest::{Group, Lookup, Referred, Set, Span};
+use envoy_yaml::{Group, Lookup, Referred, Set, Span};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -1,6 +1,6 @@
 //! What `ext_authz` tells its server, and which of its settings can change the answer.
 
-use idempotency_model::meaning::Change;
+use envoy_model::meaning::Change;
 use serde_json::{Value, json};
 
 use super::dependencies::{

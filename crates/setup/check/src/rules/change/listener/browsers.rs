@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, find_all, is_cors_policy};
+use envoy_model::envoy::{ConnectionManager, FilterPosition, find_all, is_cors_policy};
+use envoy_yaml::{Manifest, Node};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::Node;
-use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
+use envoy_model::envoy::spelling::{as_in_dump, with_proto_names};
+use envoy_yaml::Node;
 use serde_json::{Value, json};
 
 use super::settings::items;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use envoy_config::scope_parts;
+use envoy_templates::scope_parts;
 use idempotency::config::{AuthorityPart, Config, HostPattern, KeyPart, Rule, ScopePart};
 
 use crate::codes::Code;

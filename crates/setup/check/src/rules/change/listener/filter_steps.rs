@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::Cluster;
-use idempotency_model::meaning::{Area, Change};
+use envoy_model::envoy::Cluster;
+use envoy_model::meaning::{Area, Change};
+use envoy_yaml::{Manifest, Node};
 use serde_json::{Value, json};
 
 use super::dependencies::{

@@ -1,10 +1,10 @@
 //! Reads the HTTP filters in front of the idempotency filter, as the covered requests meet them.
 
+use envoy_model::envoy::spelling::with_proto_names;
+use envoy_model::envoy::{FilterPosition, HttpFilter, Route};
+use envoy_model::meaning::{Change, Effects};
+use envoy_yaml::{Node, NodeAtPath};
 use idempotency::config::Config;
-use idempotency_manifest::{Node, NodeAtPath};
-use idempotency_model::envoy::spelling::with_proto_names;
-use idempotency_model::envoy::{FilterPosition, HttpFilter, Route};
-use idempotency_model::meaning::{Change, Effects};
 use serde_json::Value;
 
 use super::route_settings::RouteSettings;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use envoy_config::scope_parts;
+use envoy_model::envoy::FilterPosition;
+use envoy_templates::scope_parts;
+use envoy_yaml::FileKind;
 use idempotency::config::{Rule, ScopePart};
-use idempotency_manifest::FileKind;
-use idempotency_model::envoy::FilterPosition;
 
 use super::dependencies::{CLAIMS, Dependencies, Dependency, Input};
 use super::front::Front;

@@ -20,12 +20,12 @@ mod tokens;
 
 use std::collections::BTreeMap;
 
+use envoy_model::envoy::spelling::{as_in_dump, with_proto_names};
+use envoy_model::envoy::{ConnectionManager, FilterPosition, Route, RouteCondition};
+use envoy_model::paths::overlap::RuleSet;
+use envoy_model::paths::route_table;
+use envoy_yaml::{Manifest, Span};
 use idempotency::config::{Mode, Rule};
-use idempotency_manifest::{Manifest, Span};
-use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition, Route, RouteCondition};
-use idempotency_model::paths::overlap::RuleSet;
-use idempotency_model::paths::route_table;
 use serde_json::{Value, json};
 
 use super::rule::price_of_inline;

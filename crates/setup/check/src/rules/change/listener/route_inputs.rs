@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table;
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table;
 use serde_json::json;
 
 use super::dependencies::{AUTHORITY, CLAIMS, Dependencies, Dependency, PATH, STATE};

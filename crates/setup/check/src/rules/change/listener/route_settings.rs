@@ -1,11 +1,11 @@
 //! Reads what the covered routes set for a filter in front.
 
+use envoy_model::envoy::spelling::with_proto_names;
+use envoy_model::envoy::{HttpFilter, find_all};
+use envoy_model::paths::overlap::{Overlap, RuleSet};
+use envoy_model::paths::route_table::{self, VisitedRoute};
+use envoy_yaml::NodeAtPath;
 use idempotency::config::Config;
-use idempotency_manifest::NodeAtPath;
-use idempotency_model::envoy::spelling::with_proto_names;
-use idempotency_model::envoy::{HttpFilter, find_all};
-use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::paths::route_table::{self, VisitedRoute};
 use serde_json::{Value, json};
 
 /// What the covered routes set for a filter.

@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use envoy_model::envoy::spelling::{as_in_dump, with_proto_names};
+use envoy_model::meaning::Change;
+use envoy_yaml::has_variable;
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::has_variable;
-use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
-use idempotency_model::meaning::Change;
 use serde_json::{Value, json};
 
 use super::dependencies::{Input, parts_of_key, parts_of_scope};

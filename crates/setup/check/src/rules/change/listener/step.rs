@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::find_all;
-use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
+use envoy_model::envoy::find_all;
+use envoy_model::envoy::spelling::{as_in_dump, with_proto_names};
+use envoy_yaml::{Manifest, Node};
 use serde_json::Value;
 
 use super::dependencies::Dependency;

@@ -3,9 +3,9 @@
 //! The list is built from the last step to the first, because whatever a step reads makes the
 //! earlier steps that write it matter.
 
-use idempotency_manifest::{Manifest, Node, NodeAtPath};
-use idempotency_model::envoy::spelling::{is_default, with_proto_names};
-use idempotency_model::envoy::{ConnectionManager, FilterPosition};
+use envoy_model::envoy::spelling::{is_default, with_proto_names};
+use envoy_model::envoy::{ConnectionManager, FilterPosition};
+use envoy_yaml::{Manifest, Node, NodeAtPath};
 use serde_json::{Value, json};
 
 use super::dependencies::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use idempotency_manifest::has_variable;
+use envoy_yaml::has_variable;
 use serde_json::{Map, Value, json};
 
 use super::dependencies::{CLAIMS, Dependencies, STATE};

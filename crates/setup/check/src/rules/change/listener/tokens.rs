@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use envoy_model::envoy::HttpFilter;
+use envoy_model::envoy::spelling::with_proto_names;
+use envoy_model::paths::first_match::{TakenRules, reached_entries};
+use envoy_yaml::Node;
 use idempotency::config::Config;
-use idempotency_manifest::Node;
-use idempotency_model::envoy::HttpFilter;
-use idempotency_model::envoy::spelling::with_proto_names;
-use idempotency_model::paths::first_match::{TakenRules, reached_entries};
 use serde_json::{Value, json};
 
 use super::dependencies::{Dependencies, Dependency, PATH};
