@@ -5,5 +5,5 @@ const globals = require("globals");
 module.exports = [
   js.configs.recommended,
   { languageOptions: { globals: globals.node }, rules: { "no-unused-vars": ["error", { argsIgnorePattern: "^_" }] } },
-  { files: ["crates/operate/console/assets/*.js", "tests/system/browser/*.js"], languageOptions: { globals: globals.browser, sourceType: "script" } },
+  { files: ["crates/operate/console/assets/*.js", "crates/cli/tests/browser/*.js"], languageOptions: { globals: globals.browser, sourceType: "script" } },
 ];

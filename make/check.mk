@@ -34,7 +34,7 @@ fmt-check:
 	@scripts/setup-rust.sh
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
-	rustfmt --check tests/system/released/record_memory.rs
+	rustfmt --check crates/cli/tests/released/record_memory.rs
 
 # With the tests' selection, it shares their build scripts and procedural macros.
 .PHONY: clippy
@@ -70,7 +70,7 @@ lint-rustdoc:
 .PHONY: lint-shell
 lint-shell:
 	@for script in $(EXEMPT_SCRIPTS); do bash -n "$$script"; done
-	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard deploy/restart/*.sh deploy/run/healthcheck examples/compose/*.sh scripts/*.sh tests/*.sh tests/systemd/guest/*.sh tests/system/install/stand-ins/*))
+	shellcheck $(filter-out $(EXEMPT_SCRIPTS),$(wildcard deploy/restart/*.sh deploy/run/healthcheck examples/compose/*.sh scripts/*.sh tests/*.sh tests/systemd/guest/*.sh crates/cli/tests/install/stand-ins/*))
 	shellcheck --shell bash examples/clients/*.sh
 
 .PHONY: lint-python

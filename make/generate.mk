@@ -21,6 +21,6 @@ native-profile: setup redis-tools build ## the profile that guides the compiler 
 	"$$(rustc --print target-libdir)/../bin/llvm-profdata" merge --sparse --output crates/native/module/profile.profdata target/profile/*.profraw
 
 .PHONY: released-fixtures
-released-fixtures: setup redis-tools build ## the missing fixtures in tests/system/released/, with the newest release
+released-fixtures: setup redis-tools build ## the missing fixtures in crates/cli/tests/released/, with the newest release
 	@scripts/build-releases.sh
 	@RECORD_RELEASED=1 $(CARGO_TEST) --test released -- $(ARGS)

@@ -160,7 +160,7 @@ fn is_target(path: &Path) -> bool {
         path.parent().unwrap(),
         path.file_name().unwrap().to_str().unwrap(),
     );
-    let in_package = if folder.starts_with("tests/system") {
+    let in_package = if folder.starts_with("crates/cli/tests") {
         Path::new("crates/cli")
     } else {
         folder
@@ -210,8 +210,8 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
 
 #[test]
 fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
-    let root = Path::new("tests/system");
-    let main = read(root.join("system.rs"));
+    let root = Path::new("crates/cli/tests");
+    let main = read(root.join("main.rs"));
 
     for path in files(root, "rs") {
         let text = read(&path);
@@ -220,7 +220,7 @@ fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
             assert!(!text.contains(banned), "{path:?} has {banned}");
         }
 
-        // A folder that `system.rs` doesn't declare is a program of its own, so it can't import
+        // A folder that `main.rs` doesn't declare is a program of its own, so it can't import
         // another.
         let inner = path.strip_prefix(root).unwrap();
         let folder = inner.iter().next().unwrap().display();

@@ -205,7 +205,7 @@ async fn assert_a_new_vm_ends_all_executions(ecds: &Ecds) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_capabilities_are_enough() {
     // The fixture has each file below a line `======== PATH`.
-    let all = files::read("tests/system/released/0.12.0/configurations.txt");
+    let all = files::read("crates/cli/tests/released/0.12.0/configurations.txt");
     let text = all
         .split("\n======== ")
         .find_map(|file| file.strip_prefix("envoy/least-privilege.yaml\n"));

@@ -1,4 +1,4 @@
-//! A retry with a new token on each way to a store, inline and detached. `tests/system/run/` has the
+//! A retry with a new token on each way to a store, inline and detached. `crates/cli/tests/run/` has the
 //! stores behind the store service.
 
 use std::net::SocketAddr;

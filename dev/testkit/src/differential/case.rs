@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::files::{files, read};
 use crate::merge::parse_yaml;
 
-pub const FOLDER: &str = "tests/system/configuration/into/meaning";
+pub const FOLDER: &str = "crates/cli/tests/configuration/into/meaning";
 
 /// Some of Envoy's settings, and the requests that exercise them.
 #[derive(Clone, Deserialize)]

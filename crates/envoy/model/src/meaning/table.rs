@@ -1,7 +1,7 @@
 //! The table of Envoy's settings, with what each one needs in order to keep its meaning.
 //!
 //! A setting that the table doesn't name counts as unknown. Mark a setting as kept only together
-//! with a case that proves it in the differential test, `tests/system/configuration/into/meaning/`.
+//! with a case that proves it in the differential test, `crates/cli/tests/configuration/into/meaning/`.
 //!
 //! A message that can choose a route, a cluster or a host has its fields named here, so that a
 //! field of a newer Envoy is unknown.

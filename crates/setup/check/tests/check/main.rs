@@ -1,6 +1,6 @@
 //! The findings of `validate`, tested in process. They need neither the command nor a module.
 //!
-//! The tests of arguments, standard input and exit codes are in tests/system/configuration.
+//! The tests of arguments, standard input and exit codes are in crates/cli/tests/configuration.
 
 #![allow(
     clippy::disallowed_names,

@@ -245,7 +245,7 @@ fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
 
     store_each_state(today);
     if std::env::var_os("RECORD_DATABASES").is_some() {
-        let pin = testkit::files::project(format!("tests/system/released/{NEWEST}"));
+        let pin = testkit::files::project(format!("crates/cli/tests/released/{NEWEST}"));
         assert!(
             !pin.exists(),
             "{NEWEST} is released: add the next version to VERSIONS"

@@ -17,7 +17,7 @@ use super::plan::Plan;
 use super::store::Store;
 use crate::{Fallible, load, upstream, wait};
 
-const SHOP: &str = "tests/system/configuration/into/shops/retrying.yaml";
+const SHOP: &str = "crates/cli/tests/configuration/into/shops/retrying.yaml";
 const SETTINGS: &str = "idempotency.yaml";
 const MODULE: &str = "idempotency.wasm";
 const WORKERS: usize = 2;

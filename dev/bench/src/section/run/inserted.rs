@@ -12,7 +12,7 @@ use testkit::{Envoy, RedisServer, move_cluster};
 use crate::load::{Content, Counter, Expected, Keys, Subject};
 use crate::{Bench, Fallible, records, upstream, wait};
 
-const SHOP: &str = "tests/system/configuration/into/shops/retrying.yaml";
+const SHOP: &str = "crates/cli/tests/configuration/into/shops/retrying.yaml";
 const ACCESS_LOG: &str = r#"access_log:
           - name: stdout
             typed_config:

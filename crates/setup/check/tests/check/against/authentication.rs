@@ -1,6 +1,6 @@
 //! Changes to the authentication filters, and to the filters in front of them.
 //!
-//! tests/system/configuration/into/edits/ has the ordinary ones, on a real Envoy.
+//! crates/cli/tests/configuration/into/edits/ has the ordinary ones, on a real Envoy.
 //!
 //! The rule covers `/pay`, and its scope is the header `x-account`.
 
