@@ -27,7 +27,7 @@ export IDEMPOTENCY_MODULE := $(CURDIR)/dist/idempotency.wasm
 export IDEMPOTENCY_HOST := $(if $(filter command,$(origin HOST)),$(HOST),wasm)
 NATIVE_IF_ASKED := $(if $(filter wasm,$(IDEMPOTENCY_HOST)),,native)
 
-include make/tools.mk make/test.mk make/check.mk make/demo.mk make/release.mk make/bench.mk make/generate.mk
+include dev/make/tools.mk dev/make/test.mk dev/make/check.mk dev/make/demo.mk dev/make/release.mk dev/make/bench.mk dev/make/generate.mk
 
 # What a user or a new contributor needs.
 COMMON_TARGETS := setup run demo console build cli quick test test-full book clean

@@ -24,5 +24,5 @@ def is_allowed(expression: str) -> bool:
         manifest.write_text(package + '[lib]\npath = "lib.rs"\n[workspace]\n', encoding="utf-8")
         manifest.with_name("lib.rs").touch()
         command = [f"{tool.stdout.strip()}/cargo-deny", "--offline", f"--manifest-path={manifest}"]
-        command += ["check", f"--config={ROOT / 'deny.toml'}", "licenses"]
+        command += ["check", f"--config={ROOT / 'dev/deny.toml'}", "licenses"]
         return subprocess.run(command, cwd=ROOT, stdout=subprocess.DEVNULL, check=False).returncode == 0

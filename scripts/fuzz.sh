@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the fuzz targets (all of them, or the one that is named) for so many seconds each, and says of each what came of it.
-# An input that breaks a property is left in fuzz/artifacts/: moved to fuzz/corpus/<target>/, `make test` keeps it.
-# What raised the coverage goes to fuzz/target/found/, not into the repository.
+# An input that breaks a property is left in dev/fuzz/artifacts/: moved to dev/fuzz/corpus/<target>/, `make test` keeps it.
+# What raised the coverage goes to dev/fuzz/target/found/, not into the repository.
 # RUNS=N runs so many inputs instead, several times as fast: they are short, and comparisons are not traced.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -12,7 +12,7 @@ if ! command -v c++ >/dev/null; then
     echo 'fuzz: no C++ compiler for libFuzzer (on Debian: apt-get install g++)' >&2
     exit 1
 fi
-targets=$(cd fuzz/fuzz_targets && printf '%s\n' *.rs | sed 's/\.rs$//')
+targets=$(cd dev/fuzz/fuzz_targets && printf '%s\n' *.rs | sed 's/\.rs$//')
 if [ -n "$only" ]; then
     grep -qx -- "$only" <<<"$targets" || { printf 'fuzz: no target "%s"; there are:\n%s\n' "$only" "$targets" >&2; exit 2; }
     targets=$only
@@ -32,7 +32,7 @@ else
     RUSTFLAGS+=' -Cllvm-args=-sanitizer-coverage-trace-compares'
     effort=(-max_total_time="$seconds" -max_len=4096)
 fi
-cargo build --quiet --locked --release --manifest-path fuzz/Cargo.toml --target-dir fuzz/target --target "$triple" ${only:+--bin "$only"}
+cargo build --quiet --locked --release --manifest-path dev/fuzz/Cargo.toml --target-dir dev/fuzz/target --target "$triple" ${only:+--bin "$only"}
 
 # Copies a corpus. libFuzzer wants a file for each input, and a `.hex` file has one in each line.
 unpack() {
@@ -53,16 +53,16 @@ unpack() {
 failed=()
 printf '%-16s %10s %20s %16s\n' target runs coverage corpus
 for target in $targets; do
-    found=fuzz/target/found/$target
-    log=fuzz/target/$target.log
-    artifacts=fuzz/artifacts/$target/
+    found=dev/fuzz/target/found/$target
+    log=dev/fuzz/target/$target.log
+    artifacts=dev/fuzz/artifacts/$target/
     mkdir -p "$found" "$artifacts"
-    seeds=fuzz/target/seeds/$target
-    unpack "fuzz/corpus/$target" "$seeds"
-    dictionary=fuzz/dictionaries/$target.dict
+    seeds=dev/fuzz/target/seeds/$target
+    unpack "dev/fuzz/corpus/$target" "$seeds"
+    dictionary=dev/fuzz/dictionaries/$target.dict
     arguments=("${effort[@]}" -timeout=10 -rss_limit_mb=2048 -artifact_prefix="$artifacts")
     [ ! -f "$dictionary" ] || arguments+=(-dict="$dictionary")
-    if ! "fuzz/target/$triple/release/$target" "${arguments[@]}" "$found" "$seeds" >"$log" 2>&1; then
+    if ! "dev/fuzz/target/$triple/release/$target" "${arguments[@]}" "$found" "$seeds" >"$log" 2>&1; then
         failed+=("$target")
         grep -E "panicked at|ERROR: libFuzzer|Test unit written" -A 3 "$log" | head -n 30 >&2 || true
     fi
@@ -74,6 +74,6 @@ for target in $targets; do
         "$(find "$seeds" -type f | wc -l) -> $(sed -n 's/.*corp: \([0-9]*\).*/\1/p' <<<"$last")"
 done
 if [ ${#failed[@]} -gt 0 ]; then
-    echo "fuzz: FAILED: ${failed[*]} (inputs in fuzz/artifacts/, logs in fuzz/target/)" >&2
+    echo "fuzz: FAILED: ${failed[*]} (inputs in dev/fuzz/artifacts/, logs in dev/fuzz/target/)" >&2
     exit 1
 fi

@@ -1,4 +1,4 @@
-//! Checks the properties of `make fuzz` on every input under `fuzz/corpus/`, and on its truncations
+//! Checks the properties of `make fuzz` on every input under `dev/fuzz/corpus/`, and on its truncations
 //! and single-byte mutations.
 //!
 //! A property's name in `TARGETS` is also the name of its fuzz target and of its folder of inputs.
@@ -32,7 +32,7 @@ fn names(folder: &Path) -> BTreeSet<String> {
 /// Each file is an input, except that a `.hex` file has one in each line.
 fn inputs(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let mut inputs = Vec::new();
-    for file in fs::read_dir(project("fuzz/corpus").join(target)).unwrap() {
+    for file in fs::read_dir(project("dev/fuzz/corpus").join(target)).unwrap() {
         let path = file.unwrap().path();
         if path.extension().is_some_and(|extension| extension == "hex") {
             inputs.extend(
@@ -50,10 +50,10 @@ fn inputs(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
 #[test]
 fn every_property_has_its_target_and_its_corpus() {
     let targets: BTreeSet<String> = TARGETS.iter().map(|(name, _)| (*name).to_owned()).collect();
-    assert_eq!(names(&project("fuzz/fuzz_targets")), targets);
-    assert_eq!(names(&project("fuzz/corpus")), targets);
+    assert_eq!(names(&project("dev/fuzz/fuzz_targets")), targets);
+    assert_eq!(names(&project("dev/fuzz/corpus")), targets);
     for target in &targets {
-        let text = read(format!("fuzz/fuzz_targets/{target}.rs"));
+        let text = read(format!("dev/fuzz/fuzz_targets/{target}.rs"));
         assert!(
             text.contains(&format!("properties::{target}(data)")),
             "{target}"

@@ -309,7 +309,7 @@ mod git {
         /// Whether a CR in it would be data, which a commit must keep.
         fn is_raw_data(&self) -> bool {
             self.is_released_fixture()
-                || self.path.starts_with("fuzz/corpus/")
+                || self.path.starts_with("dev/fuzz/corpus/")
                 || ["crlf", "mixed"].contains(&self.line_ends.as_str())
         }
     }

@@ -17,7 +17,7 @@ from shell import expect, until
 
 # The VM of the old module may end before its execution does.
 CUT_OFF = ("424, ran 1", "424, ran 0")
-# The commit of 0.12.0, as in make/test.mk.
+# The commit of 0.12.0, as in dev/make/test.mk.
 RELEASED = "9daf6dd6"
 HELD_CONNECTIONS = 20
 # At each moment, some of these are running.

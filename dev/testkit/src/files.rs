@@ -18,7 +18,7 @@ pub fn read(path: impl AsRef<Path>) -> String {
 /// help-all` lists it.
 pub fn make_targets(root: impl AsRef<Path>) -> BTreeMap<String, bool> {
     let root = root.as_ref();
-    let text: String = files(root.join("make"), "mk")
+    let text: String = files(root.join("dev/make"), "mk")
         .into_iter()
         .chain([root.join("Makefile")])
         .map(read)

@@ -13,7 +13,7 @@ ANY_MODULE = IDEMPOTENCY_MODULE="$(or $(wildcard $(IDEMPOTENCY_MODULE)),$(EMPTY_
 lint: clippy lint-tools lint-modules lint-rustdoc lint-scripts ## run clippy, rustdoc, shellcheck, ruff, mypy and eslint
 
 .PHONY: licences
-licences: ## check the licences of the crates that ship against deny.toml
+licences: ## check the licences of the crates that ship against dev/deny.toml
 	@scripts/dist.py check-licences
 
 # The parts of other targets, which `make help-all` leaves out.
@@ -33,7 +33,7 @@ compiled-once: build-tests
 fmt-check:
 	@scripts/setup-rust.sh
 	cargo fmt --check
-	cargo fmt --check --manifest-path fuzz/Cargo.toml
+	cargo fmt --check --manifest-path dev/fuzz/Cargo.toml
 	rustfmt --check crates/cli/tests/released/record_memory.rs
 
 # With the tests' selection, it shares their build scripts and procedural macros.
@@ -75,7 +75,7 @@ lint-shell:
 
 .PHONY: lint-python
 lint-python:
-	"$$(scripts/tool.sh ruff)/bin/ruff" check --no-cache crates deploy dev examples scripts tests
+	"$$(scripts/tool.sh ruff)/bin/ruff" check --config dev/ruff.toml --no-cache crates deploy dev examples scripts tests
 
 .PHONY: lint-types
 lint-types:
@@ -90,7 +90,7 @@ lint-types:
 
 .PHONY: lint-javascript
 lint-javascript:
-	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" eslint.config.cjs crates dev examples scripts tests
+	modules=$$(scripts/tool.sh eslint); NODE_PATH=$$modules "$$modules/.bin/eslint" --config dev/eslint.config.cjs crates dev examples scripts tests
 
 .PHONY: lint-workflows
 lint-workflows:

@@ -34,7 +34,7 @@ webdis-tools = webdis
 
 # `make NAME-tools` requires the programs in the variable of that name.
 %-tools:
-	@scripts/require.sh $(or $($@),$(error make/tools.mk has no list $@))
+	@scripts/require.sh $(or $($@),$(error dev/make/tools.mk has no list $@))
 
 # Unpack Debian's prometheus into .tools/ if it is missing (installs nothing, starts no service).
 .PHONY: setup-prometheus
