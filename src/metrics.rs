@@ -344,7 +344,7 @@ pub fn names_by_rule(config: &Config) -> Vec<String> {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub enum Kind {
+pub enum MetricKind {
     Counter,
     Gauge,
     Histogram,
@@ -362,25 +362,25 @@ pub struct Ids<T> {
 
 impl<T: Copy> Ids<T> {
     /// Calls `define` with the full name of each metric.
-    pub fn define(config: &Config, define: impl Fn(Kind, &str) -> Option<T>) -> Self {
+    pub fn define(config: &Config, define: impl Fn(MetricKind, &str) -> Option<T>) -> Self {
         let define = |kind, name: &str| define(kind, &format!("idempotency.{name}"));
 
         Self {
             counters: Counter::ALL
                 .iter()
-                .map(|counter| define(Kind::Counter, counter.name()))
+                .map(|counter| define(MetricKind::Counter, counter.name()))
                 .collect(),
             by_rule: names_by_rule(config)
                 .iter()
-                .map(|name| define(Kind::Counter, name))
+                .map(|name| define(MetricKind::Counter, name))
                 .collect(),
             gauges: Gauge::ALL
                 .iter()
-                .map(|gauge| define(Kind::Gauge, gauge.name()))
+                .map(|gauge| define(MetricKind::Gauge, gauge.name()))
                 .collect(),
             histograms: Histogram::ALL
                 .iter()
-                .map(|histogram| define(Kind::Histogram, histogram.name()))
+                .map(|histogram| define(MetricKind::Histogram, histogram.name()))
                 .collect(),
         }
     }

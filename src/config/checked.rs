@@ -47,7 +47,7 @@ pub struct Config {
     /// Per-worker memory limits.
     pub limits: Limits,
     /// `None`: responses are stored in plain text.
-    pub protect: Option<ProtectConfig>,
+    pub protect: Option<EncryptionConfig>,
     /// Whether each access log field also gets its own filter state.
     pub log_fields: bool,
     /// Routes can choose their rule.
@@ -139,7 +139,7 @@ pub struct GatewayConfig {
 
 /// The keys that protect records.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProtectConfig {
+pub struct EncryptionConfig {
     pub keys: Vec<SealKey>,
     /// The id of the encryption key; `None` if `keys` only decrypt.
     pub seal_with: Option<String>,

@@ -8,7 +8,7 @@ use super::reader::json::Json;
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::Text;
-use super::reader::value::{Kind, MAX_DURATION, Members, Setting, Span, Value, description};
+use super::reader::value::{MAX_DURATION, Members, Setting, Span, Value, ValueKind, description};
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 
 /// The control header, and what the service may say in it.

@@ -4,7 +4,7 @@ use super::reader::field::{Field, Object};
 use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
-use super::reader::value::{Items, Kind, Members, Setting, Value, description, list};
+use super::reader::value::{Items, Members, Setting, Value, ValueKind, description, list};
 
 /// The longest origin: a scheme, a name of 253 bytes and a port fit.
 const MAX_ORIGIN_BYTES: usize = 300;
@@ -164,10 +164,10 @@ impl Value for OriginPattern {
             .to_owned()
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         let host = r"(\*\.)?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*|\[[0-9A-Fa-f:]+\]";
         let pattern = format!(r"^(\*|[A-Za-z0-9+.-]+://({host})(:[0-9]+)?)$");
-        Kind::Text {
+        ValueKind::Text {
             pattern,
             allowed: Self::expected(&()),
             refused: Vec::new(),

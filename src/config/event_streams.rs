@@ -5,7 +5,7 @@ use super::reader::json::Json;
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::Text;
-use super::reader::value::{Kind, Members, Setting, Value, description};
+use super::reader::value::{Members, Setting, Value, ValueKind, description};
 
 /// How a rule keeps `text/event-stream` responses.
 #[derive(Debug, Clone, PartialEq, Eq)]

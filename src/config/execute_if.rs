@@ -6,7 +6,7 @@ use super::reader::json::Json;
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::Text;
-use super::reader::value::{Items, Kind, Members, Setting, Value, description};
+use super::reader::value::{Items, Members, Setting, Value, ValueKind, description};
 use super::scope::ATTRIBUTE_PATH;
 
 pub(super) const CONDITIONS: Items<Condition> = Items {
@@ -57,7 +57,7 @@ impl Value for Condition {
         ConditionSettings::expected(&())
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         ConditionSettings::kind(&())
     }
 }
@@ -94,7 +94,7 @@ impl Value for Alternative {
         AlternativeSettings::expected(&())
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         AlternativeSettings::kind(&())
     }
 }

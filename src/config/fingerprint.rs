@@ -5,7 +5,9 @@ use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::{Text, headers};
-use super::reader::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
+use super::reader::value::{
+    Items, Members, Setting, Value, ValueKind, description, one_of, read_word,
+};
 use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 
@@ -158,7 +160,7 @@ impl Value for FingerprintSpec {
         RecipeSettings::expected(&())
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         RecipeSettings::kind(&())
     }
 }
@@ -184,10 +186,10 @@ impl Value for AuthorityPart {
         "true, false or \"host\"".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Either(
-            Box::new(Kind::Boolean),
-            Box::new(Kind::Words(vec![("host", "")])),
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Either(
+            Box::new(ValueKind::Boolean),
+            Box::new(ValueKind::Words(vec![("host", "")])),
         )
     }
 }
@@ -239,10 +241,10 @@ impl Value for BodyPart {
         "true, false, or an object such as {\"as\": \"value\"}".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Either(
-            Box::new(Kind::Boolean),
-            Box::new(Kind::Object(BodySettings::settings(), Members::Any)),
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Either(
+            Box::new(ValueKind::Boolean),
+            Box::new(ValueKind::Object(BodySettings::settings(), Members::Any)),
         )
     }
 }
@@ -290,8 +292,8 @@ impl Value for Pointer {
         "a JSON pointer such as \"/data/id\"".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Text {
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Text {
             pattern: "^(/([^/~]|~[01])*)+$".to_owned(),
             allowed: Self::expected(&()),
             refused: Vec::new(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
 use super::reader::text::in_any_case;
-use super::reader::value::{Items, Kind, Value, list, one_of, read_word};
+use super::reader::value::{Items, Value, ValueKind, list, one_of, read_word};
 use super::statuses::StatusMeaning;
 use crate::http::grpc::Code;
 
@@ -77,18 +77,18 @@ impl Value for Code {
         )
     }
 
-    fn kind((): &()) -> Kind {
-        let either = |first, second| Kind::Either(Box::new(first), Box::new(second));
+    fn kind((): &()) -> ValueKind {
+        let either = |first, second| ValueKind::Either(Box::new(first), Box::new(second));
         let names = Self::ALL
             .map(Self::name)
             .join("|")
             .replace("CANCELLED", "CANCELL?ED");
-        let spelled = Kind::Text {
+        let spelled = ValueKind::Text {
             pattern: format!("^({})$", in_any_case(&names).replace('_', "[_-]?")),
             allowed: "the same in another case, such as \"NotFound\"".to_owned(),
             refused: Vec::new(),
         };
-        let words = Kind::Words(Self::ALL.map(|code| (code.name(), "")).to_vec());
+        let words = ValueKind::Words(Self::ALL.map(|code| (code.name(), "")).to_vec());
 
         either(u32::kind(&NUMBERS), either(words, spelled))
     }

@@ -5,7 +5,7 @@ use super::reader::json::Json;
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::Text;
-use super::reader::value::{Items, Kind, Members, Setting, Value, description};
+use super::reader::value::{Items, Members, Setting, Value, ValueKind, description};
 use super::scope::ATTRIBUTE_PATH;
 use crate::encoding::json_pointer::Pointer;
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
@@ -123,7 +123,7 @@ impl Value for KeyPart {
         KeyPartSettings::expected(&())
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         KeyPartSettings::kind(&())
     }
 }
@@ -154,7 +154,7 @@ impl Value for KeySource {
         KeySourceSettings::expected(&())
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         KeySourceSettings::kind(&())
     }
 }

@@ -6,7 +6,9 @@ use super::reader::json::{Json, quoted};
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::Text;
-use super::reader::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
+use super::reader::value::{
+    Items, Members, Setting, Value, ValueKind, description, one_of, read_word,
+};
 use super::scope::is_credential_attribute;
 
 const MAX_VALUES: usize = 4;
@@ -171,8 +173,8 @@ impl Value for Label {
         )
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Either(
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Either(
             Box::new(LabelWord::kind(&())),
             Box::new(LabelSettings::kind(&())),
         )

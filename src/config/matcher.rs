@@ -4,7 +4,7 @@ use regex_lite::Regex;
 
 use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
-use super::reader::value::{Kind, Value};
+use super::reader::value::{Value, ValueKind};
 use super::spellings;
 
 /// Which requests a rule covers: every part must match.
@@ -149,9 +149,9 @@ impl Value for HostPattern {
             .to_owned()
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         let pattern = r"^(\*|(\*\.)?[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*(:[0-9]{1,5})?|\[[0-9A-Fa-f:.]+\](:[0-9]{1,5})?)$";
-        Kind::Text {
+        ValueKind::Text {
             pattern: pattern.to_owned(),
             allowed: Self::expected(&()),
             refused: Vec::new(),
@@ -295,9 +295,9 @@ impl Value for Regex {
         "a regular expression for the whole path, such as \"/v[0-9]+/payments\"".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         let pattern = format!(r"^[\s\S]{{1,{MAX_PATTERN_BYTES}}}$");
-        Kind::Text {
+        ValueKind::Text {
             pattern,
             allowed: Self::expected(&()),
             refused: Vec::new(),

@@ -31,7 +31,7 @@ mod template;
 mod warnings;
 
 pub use checked::{
-    Config, Execution, GatewayConfig, ProtectConfig, RedisConfig, Rule, ServerConfig,
+    Config, EncryptionConfig, Execution, GatewayConfig, RedisConfig, Rule, ServerConfig,
     ServiceConfig, SharedDataConfig, StoreConfig,
 };
 pub use control::{Control, NotProcessed};
@@ -68,7 +68,7 @@ pub use self::{
     reader::problem::ConfigWarning,
     reader::quantity::{duration_pattern, parse_duration, parse_size, size_pattern},
     reader::text::in_any_case,
-    reader::value::{Kind, Members, Setting, shown},
+    reader::value::{Members, Setting, ValueKind, shown},
     refusals::{REFUSAL_KINDS, RefusalClass},
     regex_set::RegexSet,
     settings::{DEFAULT_KEY_PREFIX, QUOTA_BYTES, QUOTA_RECORDS, SQL_STORE_TIMEOUT, settings},

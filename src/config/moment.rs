@@ -2,7 +2,7 @@
 
 use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
-use super::reader::value::{Kind, Value};
+use super::reader::value::{Value, ValueKind};
 use crate::clock::UnixTime;
 use crate::encoding::digits::parse_decimal;
 
@@ -25,8 +25,8 @@ impl Value for UnixTime {
         "a time in UTC such as \"2026-01-10T09:00:00Z\"".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Text {
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Text {
             pattern: PATTERN.to_owned(),
             allowed: Self::expected(&()),
             refused: Vec::new(),

@@ -8,7 +8,7 @@ use super::reader::json::Json;
 use super::reader::problem::Problems;
 use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::Text;
-use super::reader::value::{Kind, Members, Setting, StatusRanges, Value, description};
+use super::reader::value::{Members, Setting, StatusRanges, Value, ValueKind, description};
 use super::template::{RefusalValues, Template};
 
 /// Every kind of refusal: its name in `x-idempotency-refusal`, its field in the settings, and its
@@ -227,7 +227,7 @@ impl Value for Formats {
         "an object with a format for each refusal, such as {\"default\": {\"body\": {\"error\": \"${title}\"}}}".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         let setting = |name| Setting {
             name,
             kind: FormatSettings::kind(&()),
@@ -239,7 +239,7 @@ impl Value for Formats {
                 <FormatSettings as Value>::ABOUT
             },
         };
-        Kind::Object(format_names().map(setting).collect(), Members::Any)
+        ValueKind::Object(format_names().map(setting).collect(), Members::Any)
     }
 
     /// Appends the formats of `fallback`. `get` takes the first of a name, so this object's own

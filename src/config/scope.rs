@@ -5,7 +5,9 @@ use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
 use super::reader::table::{Group, refuse_absent};
 use super::reader::text::Text;
-use super::reader::value::{Items, Kind, Members, Setting, Value, description, one_of, read_word};
+use super::reader::value::{
+    Items, Members, Setting, Value, ValueKind, description, one_of, read_word,
+};
 use crate::http::header_names::{HOP_BY_HOP, NEW_EACH_ATTEMPT, REMOVED};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -213,9 +215,9 @@ impl Value for Scope {
         PARTS.expected.to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        let shared = Kind::Words(vec![("shared", "")]);
-        Kind::Either(
+    fn kind((): &()) -> ValueKind {
+        let shared = ValueKind::Words(vec![("shared", "")]);
+        ValueKind::Either(
             Box::new(shared),
             Box::new(Vec::<ScopePart>::kind(&Items { min: 1, ..PARTS })),
         )
@@ -257,8 +259,8 @@ impl Value for ScopePart {
         "an object with one source, such as {\"header\": \"x-account-id\"}".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Object(
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Object(
             SourceSettings::settings(),
             Members::OneOrPair("jwt_claim", "metadata_key"),
         )
@@ -350,7 +352,7 @@ impl Value for True {
         "true".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::True
+    fn kind((): &()) -> ValueKind {
+        ValueKind::True
     }
 }

@@ -3,7 +3,7 @@
 use super::reader::json::{Json, got};
 use super::reader::problem::Problems;
 use super::reader::quantity;
-use super::reader::value::{Kind, StatusRanges, Value, one_of};
+use super::reader::value::{StatusRanges, Value, ValueKind, one_of};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusMeaning {
@@ -158,13 +158,13 @@ impl Value for ListedStatus {
         }
     }
 
-    fn kind(listed: &Listed) -> Kind {
+    fn kind(listed: &Listed) -> ValueKind {
         let singles = u16::kind(&SINGLES);
         match listed {
             Listed::Singles => singles,
             Listed::Classes => {
-                let classes = Kind::Words(CLASSES.map(|class| (class, "")).to_vec());
-                Kind::Either(Box::new(singles), Box::new(classes))
+                let classes = ValueKind::Words(CLASSES.map(|class| (class, "")).to_vec());
+                ValueKind::Either(Box::new(singles), Box::new(classes))
             }
         }
     }

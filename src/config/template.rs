@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::reader::field::{member_path, nearest};
 use super::reader::json::{Json, got, quoted};
 use super::reader::problem::Problems;
-use super::reader::value::{Kind, MAX_EXACT_INTEGER, Value};
+use super::reader::value::{MAX_EXACT_INTEGER, Value, ValueKind};
 
 /// These bound the work and the size of one refusal.
 const MAX_BYTES: usize = 4096;
@@ -173,8 +173,8 @@ impl Value for Template {
         "any JSON, such as {\"error\": \"${title}\"}".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Json
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Json
     }
 }
 

@@ -17,7 +17,7 @@ use crate::record::ClaimRef;
 use crate::record::Provenance;
 use crate::record::codec::DecodeError;
 use crate::record::compression::{MAX_INFLATED_BYTES, compress, inflate, is_compressed};
-use crate::record::encryption::{OpenError, Protection};
+use crate::record::encryption::{Encryption, OpenError};
 use crate::request::fingerprint::Fingerprint;
 use crate::request::key::StoreKey;
 use crate::request::scope::have_one_caller;
@@ -28,7 +28,7 @@ use crate::store::tables::Tables;
 pub struct ExchangeEnv {
     pub config: Config,
     /// Encrypts and decrypts stored responses.
-    pub(super) protection: Protection,
+    pub(super) protection: Encryption,
     /// Records in a remote store.
     pub records: Records,
     /// The records of rules in shadow mode, if the store is embedded.
@@ -79,7 +79,7 @@ const FIRST_USUAL_MILLIS: u64 = 1000;
 
 impl ExchangeEnv {
     #[must_use]
-    pub fn new(config: Config, protection: Protection) -> Self {
+    pub fn new(config: Config, protection: Encryption) -> Self {
         Self {
             captured: Budget::new(config.limits.captured_bytes),
             detached: Budget::new(config.limits.detached_bytes),

@@ -146,7 +146,7 @@ mod tests {
     };
     use crate::http::headers::HeaderBlock;
     use crate::record::Owner;
-    use crate::record::encryption::Protection;
+    use crate::record::encryption::Encryption;
     use crate::request::policy::fixture::Request;
     use crate::response::outcome::{ClosingFacts, ResponseFacts};
     use crate::store::{ClaimReply, WriteReply};
@@ -254,7 +254,7 @@ mod tests {
         );
         let mut env = ExchangeEnv::new(
             crate::config::load(text.as_bytes()).unwrap(),
-            Protection::default(),
+            Encryption::default(),
         );
         let rule = env.config.rules[0].clone();
 

@@ -12,7 +12,7 @@ use super::shared_data::HostCas;
 use crate::clock::Timestamp;
 use crate::config::{BodyFrom, Config, SharedDataConfig};
 use crate::http::headers::HeaderBlock;
-use crate::metrics::{Counter, Gauge, Histogram, Ids, Kind};
+use crate::metrics::{Counter, Gauge, Histogram, Ids, MetricKind};
 use crate::record::Owner;
 use crate::response::reply::LocalReply;
 use crate::store::embedded::SharedDataStore;
@@ -436,11 +436,11 @@ impl Host for Envoy {
     }
 }
 
-fn define_metric(kind: Kind, name: &str) -> Option<u32> {
+fn define_metric(kind: MetricKind, name: &str) -> Option<u32> {
     let kind = match kind {
-        Kind::Counter => MetricType::Counter,
-        Kind::Gauge => MetricType::Gauge,
-        Kind::Histogram => MetricType::Histogram,
+        MetricKind::Counter => MetricType::Counter,
+        MetricKind::Gauge => MetricType::Gauge,
+        MetricKind::Histogram => MetricType::Histogram,
     };
     sdk::define_metric(kind, name).ok()
 }

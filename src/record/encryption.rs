@@ -14,7 +14,7 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
 use crate::clock::Timestamp;
-use crate::config::ProtectConfig;
+use crate::config::EncryptionConfig;
 use crate::record::codec::{
     DecodeError, EMPTY, FORMAT_VERSION, ResponseEncoder, StoredResponse, encode_sealed_in_place,
     is_sealed, status_and_origin,
@@ -44,7 +44,7 @@ pub enum LabelPart {
 
 /// The keys of one plugin configuration. Without any, nothing is sealed.
 #[derive(Default)]
-pub struct Protection {
+pub struct Encryption {
     keys: Vec<(String, XChaCha20Poly1305)>,
     /// The index of the encryption key. If `None`, new records are unsealed and fingerprints
     /// unkeyed.
@@ -64,13 +64,13 @@ pub enum OpenError {
     },
 }
 
-impl Protection {
+impl Encryption {
     /// Takes the keys from the environment variables that the configuration names.
     ///
     /// # Errors
     /// Names the variable that lacks a valid key.
     pub fn load(
-        config: &ProtectConfig,
+        config: &EncryptionConfig,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
         let mut keys = Vec::with_capacity(config.keys.len());
@@ -284,9 +284,9 @@ pub fn label_sealed_with(stored: &str) -> Option<&str> {
     Some(id)
 }
 
-impl fmt::Debug for Protection {
+impl fmt::Debug for Encryption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Protection({} keys)", self.keys.len())
+        write!(f, "Encryption({} keys)", self.keys.len())
     }
 }
 
@@ -315,20 +315,20 @@ mod tests {
     use crate::request::key::hex;
 
     /// The key named `a` is 32 bytes 0x0a, and so on.
-    fn protection(keys: &[&str], seal_with: Option<&str>) -> Protection {
+    fn protection(keys: &[&str], seal_with: Option<&str>) -> Encryption {
         let key = |id: &&str| SealKey {
             id: (*id).to_owned(),
             env: (*id).to_owned(),
         };
-        let config = ProtectConfig {
+        let config = EncryptionConfig {
             keys: keys.iter().map(key).collect(),
             seal_with: seal_with.map(str::to_owned),
             hash_key_env: "b".to_owned(),
         };
-        Protection::load(&config, |name| Some(format!("0{name}").repeat(32))).unwrap()
+        Encryption::load(&config, |name| Some(format!("0{name}").repeat(32))).unwrap()
     }
 
-    fn claim_ref(protection: &Protection) -> ClaimRef {
+    fn claim_ref(protection: &Encryption) -> ClaimRef {
         ClaimRef {
             key: StoreKey::from_bytes([1; 32]),
             owner: Owner::from_bytes([3; 16]),
@@ -448,7 +448,7 @@ mod tests {
 
     #[test]
     fn a_variable_without_a_key_is_named_and_nothing_of_its_value_is() {
-        let config = ProtectConfig {
+        let config = EncryptionConfig {
             keys: vec![SealKey {
                 id: "a".to_owned(),
                 env: "KEY_A".to_owned(),
@@ -465,13 +465,13 @@ mod tests {
             &"+1".repeat(32),
             &"0".repeat(66),
         ] {
-            let error = Protection::load(&config, |_| Some(value.to_owned())).unwrap_err();
+            let error = Encryption::load(&config, |_| Some(value.to_owned())).unwrap_err();
             assert!(
                 error.contains("KEY_A") && (value.is_empty() || !error.contains(value)),
                 "{error}"
             );
         }
 
-        assert!(Protection::load(&config, |_| None).is_err());
+        assert!(Encryption::load(&config, |_| None).is_err());
     }
 }

@@ -20,7 +20,7 @@ pub struct Provenance {
     /// The request's `x-request-id`; empty if it had none.
     pub request: String,
     /// The request's labels: a JSON object, which may be
-    /// [sealed](super::encryption::Protection::seal_label). Empty if it has none.
+    /// [sealed](super::encryption::Encryption::seal_label). Empty if it has none.
     #[cfg_attr(feature = "serialize", serde(default))]
     pub labels: String,
 }

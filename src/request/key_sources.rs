@@ -259,7 +259,10 @@ impl HeadValues {
         // The service reads the last of the fields, which may contradict any other key.
         let may_contradict_key = matches!(why, CanonicalizeError::RepeatedField);
         // The service may read such a body, and its client relies on the key in it.
-        let may_hide_key = !matches!(why, CanonicalizeError::Kind | CanonicalizeError::Syntax);
+        let may_hide_key = !matches!(
+            why,
+            CanonicalizeError::BodyFormat | CanonicalizeError::Syntax
+        );
         if may_contradict_key || (may_hide_key && key == Ok(None)) {
             return Err(KeyError::UnreadableBody { why: why.as_str() });
         }

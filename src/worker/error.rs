@@ -8,7 +8,7 @@ pub enum SetupError {
     Table(String),
     /// A key of `protect` is missing.
     #[error("{0}")]
-    Protection(String),
+    Encryption(String),
     #[error(
         "store.redis.url: only the native module has a Redis client; the Wasm module reaches Redis through Envoy, by \
     store.redis.cluster"

@@ -1,7 +1,7 @@
 //! Delivers the answers that have arrived, and sends the work that is queued.
 
 use super::host::Host;
-use super::redis_link::{Finding, RISK_GAUGES};
+use super::link::{Finding, RISK_GAUGES};
 use super::services::{Services, WorkerRefs};
 use super::store::{Backend, Ticket};
 use super::{ExchangeId, Worker};

@@ -1,7 +1,7 @@
 //! A worker's store backend: embedded or remote.
 //!
 //! A [`Ticket`] pairs each remote operation with exactly one reply. The transport is the
-//! [`Link`](super::redis_link::Link), the proxy's client or a test.
+//! [`Link`](super::link::Link), the proxy's client or a test.
 //!
 //! Each owner has at most one operation in flight, because a renewal applied after a release would
 //! recreate the record.

@@ -45,7 +45,7 @@ end
 
 /// Where protection runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum Placement {
     Wasm,
     Native,
     /// Another implementation in or behind Envoy.
@@ -58,7 +58,7 @@ pub struct Peer {
     pub name: &'static str,
     /// A file in `peers`, and the text in front of the version.
     pin: (&'static str, &'static str),
-    pub kind: Kind,
+    pub kind: Placement,
     pub has_redis: bool,
     pub lacks: &'static str,
     pub start: fn(Setup) -> Fallible<Running>,
@@ -90,7 +90,7 @@ pub const PEERS: [Peer; 6] = [
     Peer {
         name: "express-idempotency",
         pin: ("node/package.json", "\"express-idempotency\": \""),
-        kind: Kind::Library,
+        kind: Placement::Library,
         has_redis: true,
         lacks: "reads and then writes, so that duplicates that come together may all execute; no lease, no scope; keeps the content type only; stores after it has answered",
         start: |setup| node(setup.redis, "express-idempotency", None),
@@ -98,7 +98,7 @@ pub const PEERS: [Peer; 6] = [
     Peer {
         name: "node-idempotency",
         pin: ("node/package.json", "\"@node-idempotency/core\": \""),
-        kind: Kind::Library,
+        kind: Placement::Library,
         has_redis: true,
         lacks: "one time to live for claim and record, so a crash wedges the key; no owner, no scope; an error of the handler leaves the claim",
         start: |setup| {
@@ -112,7 +112,7 @@ pub const PEERS: [Peer; 6] = [
     Peer {
         name: "axum-idempotent-memory",
         pin: AXUM,
-        kind: Kind::Library,
+        kind: Placement::Library,
         has_redis: false,
         lacks: "no claim, so that duplicates that come together all execute; no fingerprint with a key; needs a session of the caller; this process only",
         start: |setup| axum(setup.redis, "memory"),
@@ -120,7 +120,7 @@ pub const PEERS: [Peer; 6] = [
     Peer {
         name: "axum-idempotent-redis",
         pin: AXUM,
-        kind: Kind::Library,
+        kind: Placement::Library,
         has_redis: true,
         lacks: "as in memory, but for the store",
         start: |setup| axum(setup.redis, "redis"),
@@ -128,7 +128,7 @@ pub const PEERS: [Peer; 6] = [
     Peer {
         name: "idempotent-proxy-server",
         pin: PROXY,
-        kind: Kind::Proxy,
+        kind: Placement::Proxy,
         has_redis: true,
         lacks: "no fingerprint, no owner; one time to live (REQUEST_TIMEOUT) for claim and record; duplicates poll, each on one of 10 connections to Redis: 10 of them leave the execution none to store its answer by",
         start: |setup| idempotent_proxy(setup, "idempotent-proxy-server", Some(setup.redis)),
@@ -136,7 +136,7 @@ pub const PEERS: [Peer; 6] = [
     Peer {
         name: "idempotent-proxy-server-memory",
         pin: PROXY,
-        kind: Kind::Proxy,
+        kind: Placement::Proxy,
         has_redis: false,
         lacks: "no fingerprint, no owner; one time to live for claim and record; this process only",
         start: |setup| idempotent_proxy(setup, "idempotent-proxy-server-memory", None),

@@ -8,7 +8,7 @@ use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::fingerprint::{FingerprintHasher, RequestDigests};
 use idempotency::request::key::{IdempotencyKey, parse_key};
 use idempotency::request::key_sources::{read_head, read_key};
-use idempotency::request::payload::{Kind, Selection, decode_form};
+use idempotency::request::payload::{BodyFormat, Selection, decode_form};
 
 const KEYLESS: &str = r#""scope": "shared", "fingerprint": {"body": {"as": "value"}}"#;
 
@@ -103,8 +103,11 @@ fn check_other_bytes(rule: &Rule, body: &[u8]) {
         )
     };
 
-    let is_read = |kind: Kind| kind.read(body, &Selection::All, &[]).is_ok();
-    if let Some(members) = body.strip_prefix(b"{").filter(|_| is_read(Kind::Json)) {
+    let is_read = |kind: BodyFormat| kind.read(body, &Selection::All, &[]).is_ok();
+    if let Some(members) = body
+        .strip_prefix(b"{")
+        .filter(|_| is_read(BodyFormat::Json))
+    {
         let expected = key(JSON, &[body]);
         assert_eq!(key("text/plain", &[body]), expected);
         assert_eq!(key(JSON, &["\u{feff}".as_bytes(), body]), expected);
@@ -114,7 +117,7 @@ fn check_other_bytes(rule: &Rule, body: &[u8]) {
         );
     }
 
-    if is_read(Kind::Form) {
+    if is_read(BodyFormat::Form) {
         assert_eq!(key(FORM, &[b"n=%FC%&", body]), key(FORM, &[b"n=&", body]));
     }
 }
@@ -127,7 +130,8 @@ fn legacy_key(
     query: &[u8],
     body: &[u8],
 ) -> Option<IdempotencyKey> {
-    let read = Kind::from_headers(head.headers).read(body, &Selection::All, &rule.key_pointers);
+    let read =
+        BodyFormat::from_headers(head.headers).read(body, &Selection::All, &rule.key_pointers);
     let mut found = read.map(|read| read.found).unwrap_or_default().into_iter();
     let checked =
         |value: Option<Vec<u8>>| value.map(|value| IdempotencyKey::from_value(&value, &rule.key));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use idempotency::request::payload::{Kind, Pointer, Selection};
+use idempotency::request::payload::{BodyFormat, Pointer, Selection};
 use num_bigint::BigInt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -72,7 +72,7 @@ pub fn payload(data: &[u8]) {
 /// Input lines: a boundary, then two forms. Both are also tested as multipart bodies.
 pub fn form(data: &[u8]) {
     let [boundary, one, other] = super::lines(data);
-    let forms = [one, other].map(|text| canonical_of(&Kind::Form, text, &Selection::All));
+    let forms = [one, other].map(|text| canonical_of(&BodyFormat::Form, text, &Selection::All));
     let fields = [one, other].map(fields);
     for (form, fields) in forms.iter().zip(&fields) {
         assert_eq!(form.is_some(), fields.is_some(), "{fields:?}");
@@ -85,7 +85,11 @@ pub fn form(data: &[u8]) {
         );
     }
 
-    let _ = canonical_of(&Kind::Multipart(boundary.to_vec()), other, &Selection::All);
+    let _ = canonical_of(
+        &BodyFormat::Multipart(boundary.to_vec()),
+        other,
+        &Selection::All,
+    );
     let sent = [one, other].map(parts);
     let as_parts = |parts: &Parts, boundary: &str| {
         let mut body = Vec::new();
@@ -98,7 +102,12 @@ pub fn form(data: &[u8]) {
             }
         }
         body.extend(format!("--{boundary}--\r\n").into_bytes());
-        canonical_of(&Kind::Multipart(boundary.into()), &body, &Selection::All).unwrap()
+        canonical_of(
+            &BodyFormat::Multipart(boundary.into()),
+            &body,
+            &Selection::All,
+        )
+        .unwrap()
     };
 
     let [first, second] =
@@ -177,10 +186,10 @@ fn parts(form: &[u8]) -> Parts {
 }
 
 fn canonical(text: &[u8], selection: &Selection) -> Option<Vec<u8>> {
-    canonical_of(&Kind::Json, text, selection)
+    canonical_of(&BodyFormat::Json, text, selection)
 }
 
-fn canonical_of(kind: &Kind, body: &[u8], selection: &Selection) -> Option<Vec<u8>> {
+fn canonical_of(kind: &BodyFormat, body: &[u8], selection: &Selection) -> Option<Vec<u8>> {
     let mut form = Vec::new();
     kind.read(body, selection, &[])
         .ok()?

@@ -24,7 +24,7 @@ use self::key_age::check_key_age;
 use self::labels::check_labels;
 use self::rule::build_rule;
 use self::store::{build_store, check_store};
-use crate::config::checked::{Config, ProtectConfig, Rule};
+use crate::config::checked::{Config, EncryptionConfig, Rule};
 use crate::config::key_source::KeyPart;
 use crate::config::reader::field::Field;
 use crate::config::reader::json::quoted;
@@ -183,7 +183,7 @@ fn key_headers(rules: &[Rc<Rule>]) -> Vec<String> {
 fn check_and_build_protect(
     protect: &Field<ProtectSettings>,
     problems: &mut Problems,
-) -> Option<ProtectConfig> {
+) -> Option<EncryptionConfig> {
     let protect = protect.get()?;
     let keys = protect.keys.value()?;
 
@@ -196,7 +196,7 @@ fn check_and_build_protect(
         );
     }
 
-    Some(ProtectConfig {
+    Some(EncryptionConfig {
         keys,
         seal_with: protect.seal_with.value(),
         hash_key_env: protect.hash_key_env.value()?,

@@ -82,8 +82,8 @@ macro_rules! words {
                 one_of(&[$($word),+])
             }
 
-            fn kind((): &()) -> Kind {
-                Kind::Words(vec![$(($word, concat!($($meaning),+))),+])
+            fn kind((): &()) -> ValueKind {
+                ValueKind::Words(vec![$(($word, concat!($($meaning),+))),+])
             }
         }
     )+};
@@ -175,8 +175,8 @@ macro_rules! settings {
                 $expected.to_owned()
             }
 
-            fn kind((): &()) -> Kind {
-                Kind::Object(Self::settings(), Members::$members)
+            fn kind((): &()) -> ValueKind {
+                ValueKind::Object(Self::settings(), Members::$members)
             }
 
             fn inherit(&mut self, fallback: &Self) {

@@ -2,7 +2,7 @@
 
 use super::json::{Json, got};
 use super::problem::Problems;
-use super::value::{Items, Kind, Value, list};
+use super::value::{Items, Value, ValueKind, list};
 use crate::http::path::unescape;
 use crate::http::protocol::{SAFE_METHODS, is_token};
 
@@ -69,7 +69,7 @@ impl Value for String {
         text.expected()
     }
 
-    fn kind(text: &Text) -> Kind {
+    fn kind(text: &Text) -> ValueKind {
         let refused = match text {
             Text::Header(refused) | Text::HeaderAsWritten(refused) => refused
                 .iter()
@@ -88,7 +88,7 @@ impl Value for String {
             | Text::ProblemTypeBase => Vec::new(),
         };
 
-        Kind::Text {
+        ValueKind::Text {
             pattern: text.pattern(),
             allowed: text.expected(),
             refused,

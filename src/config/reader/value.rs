@@ -28,7 +28,7 @@ pub(crate) trait Value: Clone {
     fn expected(allowed: &Self::Allowed) -> String;
 
     /// Describes valid values for the CLI.
-    fn kind(allowed: &Self::Allowed) -> Kind;
+    fn kind(allowed: &Self::Allowed) -> ValueKind;
 
     /// Fills missing settings from `fallback`.
     fn inherit(&mut self, _fallback: &Self) {}
@@ -41,7 +41,7 @@ pub(crate) trait Value: Clone {
 #[derive(Debug, Clone)]
 pub struct Setting {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: ValueKind,
     pub is_required: bool,
     /// The built-in default, as JSON.
     pub default: Option<&'static str>,
@@ -60,7 +60,7 @@ pub(crate) const fn description(of_setting: &'static str, of_type: &'static str)
 
 /// The values a setting accepts.
 #[derive(Debug, Clone)]
-pub enum Kind {
+pub enum ValueKind {
     Boolean,
     True,
     /// Any JSON.
@@ -83,7 +83,7 @@ pub enum Kind {
         refused: Vec<&'static str>,
     },
     List {
-        items: Box<Kind>,
+        items: Box<ValueKind>,
         least: usize,
         most: usize,
         /// Whether the items must be unique.
@@ -91,10 +91,10 @@ pub enum Kind {
     },
     /// An object with any of these, or with exactly one of them.
     Object(Vec<Setting>, Members),
-    Either(Box<Kind>, Box<Kind>),
+    Either(Box<ValueKind>, Box<ValueKind>),
 }
 
-impl Kind {
+impl ValueKind {
     /// Returns the settings of this object, or of this list's items.
     #[must_use]
     pub fn settings(&self) -> &[Setting] {
@@ -172,8 +172,8 @@ impl Value for bool {
         "true or false".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Boolean
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Boolean
     }
 }
 
@@ -192,7 +192,7 @@ macro_rules! integers {
                 format!("{} from {} to {}", $name, range.start(), range.end())
             }
 
-            fn kind(range: &Self::Allowed) -> Kind {
+            fn kind(range: &Self::Allowed) -> ValueKind {
                 $kind(range.clone())
             }
         }
@@ -200,9 +200,9 @@ macro_rules! integers {
 }
 
 integers! {
-    u64, "a size in bytes", quantity::size, Kind::Size;
-    u32, "an integer", quantity::count, Kind::Integer;
-    usize, "an integer", quantity::count, Kind::Integer;
+    u64, "a size in bytes", quantity::size, ValueKind::Size;
+    u32, "an integer", quantity::count, ValueKind::Integer;
+    usize, "an integer", quantity::count, ValueKind::Integer;
 }
 
 /// The statuses that a setting allows.
@@ -229,11 +229,11 @@ impl Value for u16 {
         format!("a status from {}", ranges.join(", or "))
     }
 
-    fn kind(ranges: &StatusRanges) -> Kind {
-        let kinds = ranges.iter().cloned().map(Kind::Integer);
+    fn kind(ranges: &StatusRanges) -> ValueKind {
+        let kinds = ranges.iter().cloned().map(ValueKind::Integer);
         kinds
-            .reduce(|first, second| Kind::Either(Box::new(first), Box::new(second)))
-            .unwrap_or(Kind::Words(Vec::new()))
+            .reduce(|first, second| ValueKind::Either(Box::new(first), Box::new(second)))
+            .unwrap_or(ValueKind::Words(Vec::new()))
     }
 }
 
@@ -265,10 +265,10 @@ impl Value for SizeLimit {
         format!("{}, or \"unlimited\"", u64::expected(range))
     }
 
-    fn kind(range: &Self::Allowed) -> Kind {
-        Kind::Either(
+    fn kind(range: &Self::Allowed) -> ValueKind {
+        ValueKind::Either(
             Box::new(u64::kind(range)),
-            Box::new(Kind::Words(vec![("unlimited", "")])),
+            Box::new(ValueKind::Words(vec![("unlimited", "")])),
         )
     }
 }
@@ -375,8 +375,8 @@ impl Value for Duration {
         )
     }
 
-    fn kind(span: &Span) -> Kind {
-        Kind::Duration(span.0, span.1)
+    fn kind(span: &Span) -> ValueKind {
+        ValueKind::Duration(span.0, span.1)
     }
 }
 
@@ -483,8 +483,8 @@ impl<T: Value + Ord> Value for Vec<T> {
         items.expected.to_owned()
     }
 
-    fn kind(items: &Items<T>) -> Kind {
-        Kind::List {
+    fn kind(items: &Items<T>) -> ValueKind {
+        ValueKind::List {
             items: Box::new(T::kind(&items.of)),
             least: items.min,
             most: items.max,

@@ -7,12 +7,12 @@
 //! [`settings()`] returns them. Larger subjects, such as `scope` and `refusals`, have their part of
 //! the table in a file of their name.
 
+mod encryption;
 mod policy;
-mod protect;
 mod rule;
 mod store;
 
-pub use self::{policy::*, protect::*, rule::*, store::*};
+pub use self::{encryption::*, policy::*, rule::*, store::*};
 
 use std::ops::RangeInclusive;
 
@@ -22,7 +22,9 @@ use crate::config::reader::json::Json;
 use crate::config::reader::problem::Problems;
 use crate::config::reader::table::{Group, read_group, refuse_absent};
 use crate::config::reader::text::Text;
-use crate::config::reader::value::{Kind, Members, Setting, Value, description, one_of, read_word};
+use crate::config::reader::value::{
+    Members, Setting, Value, ValueKind, description, one_of, read_word,
+};
 use crate::config::refusals::{Formats, StatusSettings};
 
 words! {

@@ -2,7 +2,7 @@
 
 use crate::config::reader::json::Json;
 use crate::config::reader::problem::Problems;
-use crate::config::reader::value::{Kind, Value, one_of, read_word};
+use crate::config::reader::value::{Value, ValueKind, one_of, read_word};
 
 words! {
     /// What the rule does.

@@ -24,7 +24,7 @@ use crate::config::reader::problem::Problems;
 use crate::config::reader::table::{Group, read_group, refuse_absent};
 use crate::config::reader::text::{Text, headers};
 use crate::config::reader::value::{
-    Items, Kind, MAX_DURATION, Members, Setting, SizeLimit, Span, Value, description, list,
+    Items, MAX_DURATION, Members, Setting, SizeLimit, Span, Value, ValueKind, description, list,
 };
 use crate::config::refusals::{Formats, StatusSettings};
 use crate::config::scope::Scope;
@@ -324,10 +324,10 @@ impl Value for Vec<RuleSettings> {
         "a list of at least one rule".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         let settings = [OwnSettings::settings(), SharedSettings::settings()].concat();
-        let items = Box::new(Kind::Object(settings, Members::Any));
-        Kind::List {
+        let items = Box::new(ValueKind::Object(settings, Members::Any));
+        ValueKind::List {
             items,
             least: 1,
             most: usize::MAX,
@@ -365,8 +365,8 @@ impl Value for SharedSettings {
         "an object with settings for every rule".to_owned()
     }
 
-    fn kind((): &()) -> Kind {
-        Kind::Object(Self::settings(), Members::Any)
+    fn kind((): &()) -> ValueKind {
+        ValueKind::Object(Self::settings(), Members::Any)
     }
 
     fn use_built_in(&mut self) {

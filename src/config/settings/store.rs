@@ -9,7 +9,7 @@ use crate::config::reader::problem::Problems;
 use crate::config::reader::table::{Group, read_group, refuse_absent};
 use crate::config::reader::text::Text;
 use crate::config::reader::value::{
-    Items, Kind, Members, Setting, Span, Value, description, list, one_of, read_word,
+    Items, Members, Setting, Span, Value, ValueKind, description, list, one_of, read_word,
 };
 
 /// The default of `store.redis.key_prefix`, for commands that are given no configuration.

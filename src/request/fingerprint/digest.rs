@@ -30,7 +30,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// A request's unkeyed hash. `Protection` derives the stored fingerprint from it.
+/// A request's unkeyed hash. `Encryption` derives the stored fingerprint from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plain {
     pub(super) hash: [u8; 32],

@@ -13,7 +13,7 @@ use super::digest::Plain;
 use crate::config::{AuthorityPart, BodyPart, FingerprintSpec};
 use crate::encoding::framing::{frame_length, update_framed};
 use crate::http::headers::{RequestHead, trim_ows};
-use crate::request::payload::{Canonical, CanonicalizeError, Kind, Pointer, Selection};
+use crate::request::payload::{BodyFormat, Canonical, CanonicalizeError, Pointer, Selection};
 
 /// The framing version. Records carry it, since fingerprints of different versions can't be
 /// compared.
@@ -33,7 +33,7 @@ const BYTES: u8 = 1;
 /// Tags a fallback to bytes, so that it never equals a parsed value.
 const UNPARSED: u8 = 2;
 /// Precedes the tag of a gRPC call, which must not get the response of a plain request, nor give it
-/// its own. [`Kind::tag`] has 3 to 6.
+/// its own. [`BodyFormat::tag`] has 3 to 6.
 const CALL: u8 = 7;
 const MESSAGE: u8 = 8;
 
@@ -82,7 +82,7 @@ impl Hashing {
     pub fn update_body(
         &mut self,
         part: &BodyPart,
-        kind: &Kind,
+        kind: &BodyFormat,
         chunk: &[u8],
         sought: &[Pointer],
     ) -> Option<Result<Canonical, CanonicalizeError>> {

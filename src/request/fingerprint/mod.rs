@@ -17,7 +17,7 @@ use crate::config::{BodyPart, FingerprintSpec, Rule};
 use crate::http::headers::RequestHead;
 use crate::request::grpc::{MessageFormat, OpenMessage, is_call};
 use crate::request::key_sources::{HeadValues, key_fields};
-use crate::request::payload::{CanonicalizeError, Declared, Kind, Selection};
+use crate::request::payload::{BodyFormat, CanonicalizeError, Declared, Selection};
 
 pub use self::digest::{Fingerprint, Plain};
 pub use self::hashing::FINGERPRINT_VERSION;
@@ -28,7 +28,7 @@ pub use crate::request::payload::Found;
 pub struct FingerprintHasher {
     rule: Rc<Rule>,
     /// The body's format, if it is parsed.
-    body_kind: Kind,
+    body_kind: BodyFormat,
     has_body: bool,
     current: Hashing,
     older: Vec<Hashing>,
@@ -98,7 +98,7 @@ impl FingerprintHasher {
             .collect();
         let mut hasher = FingerprintHasher {
             rule: Rc::clone(rule),
-            body_kind: Kind::Other,
+            body_kind: BodyFormat::Other,
             has_body: false,
             current: Hashing::start(&rule.fingerprint, head, is_call),
             older,

@@ -5,7 +5,7 @@ use crate::http::parameters::split_parameters;
 
 /// A body's declared format.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Kind {
+pub enum BodyFormat {
     /// `application/json`, or anything that ends with `+json`.
     Json,
     /// `application/x-www-form-urlencoded`.
@@ -21,7 +21,7 @@ pub enum Kind {
 #[derive(Debug, Clone)]
 pub(crate) struct Declared {
     /// The format under its encodings.
-    pub(super) format: Kind,
+    pub(super) format: BodyFormat,
     pub(super) encoding: Encoding,
     /// The media type is one for several JSON texts, such as `application/x-ndjson`.
     pub(super) is_sequence: bool,
@@ -52,14 +52,14 @@ impl Declared {
         };
 
         let format = match media_type.as_slice() {
-            b"application/x-www-form-urlencoded" => Kind::Form,
+            b"application/x-www-form-urlencoded" => BodyFormat::Form,
             b"multipart/form-data" => match parameter(b"boundary") {
-                Some(boundary) => Kind::Multipart(boundary.clone()),
-                None => Kind::Other,
+                Some(boundary) => BodyFormat::Multipart(boundary.clone()),
+                None => BodyFormat::Other,
             },
-            b"application/json" => Kind::Json,
-            other if other.ends_with(b"+json") => Kind::Json,
-            _ => Kind::Other,
+            b"application/json" => BodyFormat::Json,
+            other if other.ends_with(b"+json") => BodyFormat::Json,
+            _ => BodyFormat::Other,
         };
         let encoding = if is_encoded {
             Encoding::Opaque
@@ -78,11 +78,11 @@ impl Declared {
     }
 
     /// Returns the format in which the body is compared.
-    pub fn kind(&self) -> Kind {
-        if self.encoding == Encoding::Utf8 || self.format == Kind::Other {
+    pub fn kind(&self) -> BodyFormat {
+        if self.encoding == Encoding::Utf8 || self.format == BodyFormat::Other {
             self.format.clone()
         } else {
-            Kind::Encoded
+            BodyFormat::Encoded
         }
     }
 }

@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CanonicalizeError {
     /// The request's headers name another format.
-    Kind,
+    BodyFormat,
     /// The body is compressed, names another character set, or begins with a byte order mark.
     Encoding,
     /// The body is not UTF-8.
@@ -43,7 +43,7 @@ impl CanonicalizeError {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Kind => "its content-type is neither JSON nor a form",
+            Self::BodyFormat => "its content-type is neither JSON nor a form",
             Self::Encoding => {
                 "it has a content-encoding, a byte order mark, or another charset than UTF-8"
             }

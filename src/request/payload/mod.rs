@@ -7,8 +7,8 @@ mod json;
 mod multipart;
 mod search;
 
+pub use self::declared::BodyFormat;
 pub(crate) use self::declared::Declared;
-pub use self::declared::Kind;
 pub use self::error::CanonicalizeError;
 pub use self::form::decode_form;
 pub use self::json::Canonical;
@@ -21,7 +21,7 @@ use crate::http::headers::HeaderBlock;
 /// can't be read.
 pub type Found = Result<Vec<Option<Vec<u8>>>, CanonicalizeError>;
 
-impl Kind {
+impl BodyFormat {
     /// Detects the format from `content-type` and `content-encoding`.
     #[must_use]
     pub fn from_headers(headers: &HeaderBlock) -> Self {
@@ -57,7 +57,7 @@ impl Kind {
             Self::Json => return json::read(body, selection, sought),
             Self::Form => form::fields(body),
             Self::Multipart(boundary) => multipart::fields(body, boundary),
-            Self::Other => return Err(CanonicalizeError::Kind),
+            Self::Other => return Err(CanonicalizeError::BodyFormat),
         };
 
         let object = fields.ok_or(CanonicalizeError::Form)?.into_object();

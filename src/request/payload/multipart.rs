@@ -127,10 +127,11 @@ pub(super) fn plain_name(head: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use crate::http::headers::HeaderBlock;
-    use crate::request::payload::{CanonicalizeError, Kind, Selection};
+    use crate::request::payload::{BodyFormat, CanonicalizeError, Selection};
 
     fn canonical(content_type: &str, body: impl AsRef<[u8]>) -> Result<String, CanonicalizeError> {
-        let kind = Kind::from_headers(&HeaderBlock::from_pairs([("content-type", content_type)]));
+        let kind =
+            BodyFormat::from_headers(&HeaderBlock::from_pairs([("content-type", content_type)]));
         let mut written = Vec::new();
         let read = kind.read(body.as_ref(), &Selection::All, &[])?;
         read.write(&mut |part| written.extend_from_slice(part));
@@ -261,7 +262,7 @@ mod tests {
 
         assert_eq!(
             canonical("multipart/form-data", &whole),
-            Err(CanonicalizeError::Kind)
+            Err(CanonicalizeError::BodyFormat)
         );
         assert!(canonical("multipart/form-data; boundary=", &whole).is_err());
     }
@@ -293,7 +294,7 @@ mod tests {
     #[test]
     fn the_headers_say_what_a_body_is() {
         let kind = |lines: &[(&str, &str)]| {
-            Kind::from_headers(&HeaderBlock::from_pairs(lines.iter().copied()))
+            BodyFormat::from_headers(&HeaderBlock::from_pairs(lines.iter().copied()))
         };
         let of = |line: &str| kind(&[("content-type", line)]);
 
@@ -303,7 +304,7 @@ mod tests {
             "application/cloudevents+json;x",
             "a/b+JSON",
         ] {
-            assert_eq!(of(line), Kind::Json, "{line}");
+            assert_eq!(of(line), BodyFormat::Json, "{line}");
         }
 
         for line in [
@@ -313,22 +314,28 @@ mod tests {
             "json",
             "application/jsonp",
         ] {
-            assert_eq!(of(line), Kind::Other, "{line}");
+            assert_eq!(of(line), BodyFormat::Other, "{line}");
         }
-        assert_eq!(kind(&[]), Kind::Other);
+        assert_eq!(kind(&[]), BodyFormat::Other);
 
         let json = ("content-type", "application/json");
-        assert_eq!(kind(&[json, ("content-encoding", "gzip")]), Kind::Encoded);
-        assert_eq!(of("application/json;charset=latin1"), Kind::Encoded);
-        assert_eq!(kind(&[json, ("content-encoding", "identity")]), Kind::Json);
+        assert_eq!(
+            kind(&[json, ("content-encoding", "gzip")]),
+            BodyFormat::Encoded
+        );
+        assert_eq!(of("application/json;charset=latin1"), BodyFormat::Encoded);
+        assert_eq!(
+            kind(&[json, ("content-encoding", "identity")]),
+            BodyFormat::Json
+        );
 
         assert_eq!(
             of("multipart/form-data; boundary=\"a;b\""),
-            Kind::Multipart(b"a;b".to_vec())
+            BodyFormat::Multipart(b"a;b".to_vec())
         );
         assert_eq!(
             of("multipart/form-data; a=b; Boundary=x-1"),
-            Kind::Multipart(b"x-1".to_vec())
+            BodyFormat::Multipart(b"x-1".to_vec())
         );
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 
 use testkit::Damage;
-use testkit::storm::audit::{Kind, Licence, Verdict};
+use testkit::storm::audit::{Licence, Verdict, ViolationKind};
 use testkit::storm::history::{Answer, Body, Execution, Fault, Got, History};
 
 pub type Counts = BTreeMap<String, usize>;
@@ -175,7 +175,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
         );
     }
 
-    let mut kinds: BTreeMap<Kind, usize> = BTreeMap::new();
+    let mut kinds: BTreeMap<ViolationKind, usize> = BTreeMap::new();
     for finding in &verdict.findings {
         *kinds.entry(finding.kind).or_default() += 1;
     }

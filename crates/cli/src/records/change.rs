@@ -1,7 +1,7 @@
 //! Shows records, asks for a confirmation, and changes them.
 
 use idempotency::config::{LabelWord, Rule};
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency_records::change::{Applied, Change, Signature};
 use idempotency_records::locate::is_foreign;
 use idempotency_records::record::Found;
@@ -72,7 +72,7 @@ pub struct Job<'a> {
     pub batch_question: &'a str,
     /// Further fields of the JSON output.
     pub extra_fields: serde_json::Value,
-    pub label_keys: Protection,
+    pub label_keys: Encryption,
     pub rules: Option<&'a Rules>,
 }
 

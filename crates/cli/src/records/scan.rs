@@ -8,7 +8,7 @@ use idempotency_records::clock;
 use idempotency_records::pace::Pace;
 use idempotency_records::record::Found;
 use idempotency_records::scan::{Completed, RECORD_ID_LEN, Selection};
-use idempotency_records::store::{Kind, Records};
+use idempotency_records::store::{Records, StoreKind};
 
 use super::early;
 use super::source::Source;
@@ -61,7 +61,7 @@ pub fn read_or_scan(
     let mut records = source.open()?;
     if let [record_id] = selection.beginnings
         && record_id.len() == RECORD_ID_LEN
-        && source.store.kind() == Kind::Redis
+        && source.store.kind() == StoreKind::Redis
         && let Ok(found) = records.read(&[selection.prefix, record_id].concat())
     {
         let records = usize::from(found.is_some());
@@ -142,7 +142,7 @@ pub fn scan_where(
 
     for mut scan in records.scans(selection)? {
         scanned.is_only_open |= scan.is_only_open();
-        let is_database = scan.kind() != Kind::Redis;
+        let is_database = scan.kind() != StoreKind::Redis;
         let has_unique_keys = is_database && selection.beginnings.len() == 1;
 
         while !scan.is_done() {

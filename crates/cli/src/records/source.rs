@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use envoy_yaml::File;
 use idempotency::config::{Config, ConfigWarning, DEFAULT_KEY_PREFIX, RedisConfig};
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency_records::scan::bare_id;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
@@ -230,7 +230,7 @@ impl Source {
 
     /// The keys that decrypt labels, as far as the configuration names them and the environment has
     /// them.
-    pub fn label_keys(&self) -> Protection {
+    pub fn label_keys(&self) -> Encryption {
         seal::label_keys(
             self.rules
                 .as_ref()

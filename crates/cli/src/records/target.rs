@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use envoy_yaml::File;
-use idempotency::config::{Mode, ProtectConfig, RedisConfig, Rule, Scope};
+use idempotency::config::{EncryptionConfig, Mode, RedisConfig, Rule, Scope};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::label;
 use idempotency_records::locate::{CallerValues, ValueKind, caller_parts, part_name};
@@ -66,7 +66,7 @@ pub struct Args {
 /// The settings that apply to the record.
 pub struct Settings {
     pub redis: RedisConfig,
-    pub protect: Option<ProtectConfig>,
+    pub protect: Option<EncryptionConfig>,
     pub rules: Vec<Rc<Rule>>,
     /// `None` if there are several rules and none was named.
     pub rule: Option<Rc<Rule>>,

@@ -2,7 +2,7 @@
 
 use idempotency::config;
 use idempotency::record::Reason;
-use idempotency::record::encryption::{LabelPart, Protection};
+use idempotency::record::encryption::{Encryption, LabelPart};
 use idempotency::store::Write;
 use idempotency_records::locate::store_keys;
 use serde_json::{Value, json};
@@ -194,7 +194,7 @@ async fn a_search_says_where_it_could_not_look() {
         // This configuration encrypts with the key 2026-12, which is in the variable `KEY_a`.
         let config = seal::protected();
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
-        let protection = Protection::load(&loaded.protect.unwrap(), seal::key).unwrap();
+        let protection = Encryption::load(&loaded.protect.unwrap(), seal::key).unwrap();
 
         // Three failed records: with an encrypted order, with a key but no order, and without
         // labels.

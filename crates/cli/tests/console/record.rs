@@ -7,7 +7,7 @@ use idempotency::clock::Timestamp;
 use idempotency::config;
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::record::compression::compress;
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency::store::Write;
 use serde_json::json;
 use testkit::RedisServer;
@@ -221,7 +221,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
         // This configuration encrypts with the key 2026-12, which is in the variable `KEY_a`.
         let config = seal::protected();
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
-        let protection = Protection::load(&loaded.protect.unwrap(), seal::key).unwrap();
+        let protection = Encryption::load(&loaded.protect.unwrap(), seal::key).unwrap();
         let stored = compress(response(CARD.repeat(300).as_bytes()));
         let sealed = complete(
             &redis,

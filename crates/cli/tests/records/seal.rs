@@ -5,7 +5,7 @@
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{self, RecordFormat};
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency::store::Write;
 use serde_json::json;
 use testkit::RedisServer;
@@ -28,7 +28,7 @@ fn with_keys(arguments: &[&str], keys: &[&str]) -> Ended {
 /// Completes a record with a sealed 200 whose body is `CARD`, as the filter would. Returns its key.
 fn complete_with_sealed_card(redis: &RedisServer, config: &Config) -> String {
     let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
-    let protection = Protection::load(&loaded.protect.unwrap(), key).unwrap();
+    let protection = Encryption::load(&loaded.protect.unwrap(), key).unwrap();
     let claim_ref = claim_ref(1, 1);
     let name = redis.in_flight(1);
     let sealed = protection.seal(&claim_ref, response(CARD.as_bytes()), Timestamp::default());

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use idempotency::config;
-use idempotency::record::encryption::{LabelPart, Protection};
+use idempotency::record::encryption::{Encryption, LabelPart};
 use idempotency::record::row::Request;
 use idempotency::record::{Provenance, Reason};
 use idempotency::request::key::{StoreKey, parse_hex};
@@ -432,7 +432,7 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
     let config = seal::protected();
     let (file, ClaimRef { key, owner, .. }) = (config.file(), claim_ref(5, 1));
     let loaded = config::load(&std::fs::read(&file).unwrap()).unwrap();
-    let protection = Protection::load(&loaded.protect.unwrap(), seal::key).unwrap();
+    let protection = Encryption::load(&loaded.protect.unwrap(), seal::key).unwrap();
     let sealed = |part, json: Value| protection.seal_label(&key, &owner, part, json.to_string());
     let (labels, error) = (
         sealed(LabelPart::Request, json!({ "order": "ORD-5" })),

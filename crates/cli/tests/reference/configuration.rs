@@ -4,7 +4,7 @@
 //! In `examples.txt`, a line `== PATH` begins the YAML that is the example of that setting.
 
 use envoy_yaml::{File, Loaded, plain_json};
-use idempotency::config::{Kind, Members, Setting, settings};
+use idempotency::config::{Members, Setting, ValueKind, settings};
 use idempotency::http::header_names::{TABLE, Trait};
 use serde_json::Value;
 
@@ -240,34 +240,34 @@ fn value(
 
     let has_default = setting.default.is_some();
     let is_shown = match &setting.kind {
-        Kind::Boolean => has_default,
-        Kind::Duration(least, most) => has_default && (*least, *most) == USUAL_DURATIONS,
-        Kind::Integer(_) => path.starts_with("statuses.") && text == usual_status,
-        Kind::Words(words) => words.iter().all(|(_, meaning)| !meaning.is_empty()),
-        Kind::Object(fields, Members::Any) => fields.iter().all(|field| {
+        ValueKind::Boolean => has_default,
+        ValueKind::Duration(least, most) => has_default && (*least, *most) == USUAL_DURATIONS,
+        ValueKind::Integer(_) => path.starts_with("statuses.") && text == usual_status,
+        ValueKind::Words(words) => words.iter().all(|(_, meaning)| !meaning.is_empty()),
+        ValueKind::Object(fields, Members::Any) => fields.iter().all(|field| {
             let heading = format!("{path}.{}", field.name);
             all.iter().any(|each| each.path == heading)
         }),
-        Kind::True
-        | Kind::Json
-        | Kind::Size(_)
-        | Kind::Text { .. }
-        | Kind::List { .. }
-        | Kind::Object(..)
-        | Kind::Either(..) => false,
+        ValueKind::True
+        | ValueKind::Json
+        | ValueKind::Size(_)
+        | ValueKind::Text { .. }
+        | ValueKind::List { .. }
+        | ValueKind::Object(..)
+        | ValueKind::Either(..) => false,
     };
     (!is_shown).then(|| format!("Value: {text}."))
 }
 
 /// The sentence about the names that a text, or an item of a list, must not be.
-fn not_allowed(kind: &Kind) -> Option<String> {
-    if let Kind::List { items, .. } = kind {
+fn not_allowed(kind: &ValueKind) -> Option<String> {
+    if let ValueKind::List { items, .. } = kind {
         return not_allowed(items);
     }
-    if let Kind::Either(one, other) = kind {
+    if let ValueKind::Either(one, other) = kind {
         return not_allowed(one).or_else(|| not_allowed(other));
     }
-    let Kind::Text { refused, .. } = kind else {
+    let ValueKind::Text { refused, .. } = kind else {
         return None;
     };
     let mut names: Vec<String> = refused.iter().map(ToString::to_string).collect();
@@ -292,29 +292,31 @@ fn link(path: &str) -> String {
 }
 
 /// Describes the allowed values, and adds the meaning of each word to `details`.
-fn allowed(kind: &Kind, path: &str, details: &mut String) -> String {
+fn allowed(kind: &ValueKind, path: &str, details: &mut String) -> String {
     match kind {
-        Kind::Boolean => "`true` or `false`".to_owned(),
-        Kind::True => "`true`".to_owned(),
-        Kind::Json => "any JSON".to_owned(),
-        Kind::Integer(range) => format!("an integer from {} to {}", range.start(), range.end()),
-        Kind::Size(range) => format!(
+        ValueKind::Boolean => "`true` or `false`".to_owned(),
+        ValueKind::True => "`true`".to_owned(),
+        ValueKind::Json => "any JSON".to_owned(),
+        ValueKind::Integer(range) => {
+            format!("an integer from {} to {}", range.start(), range.end())
+        }
+        ValueKind::Size(range) => format!(
             "a size from `{}` to `{}`",
             size(*range.start()),
             size(*range.end())
         ),
-        Kind::Duration(least, most) => format!("a duration from `{least}` to `{most}`"),
-        Kind::Words(words) => {
+        ValueKind::Duration(least, most) => format!("a duration from `{least}` to `{most}`"),
+        ValueKind::Words(words) => {
             let explained = words.iter().filter(|(_, meaning)| !meaning.is_empty());
             details.extend(explained.map(|(word, meaning)| item(&format!("`{word}`: {meaning}"))));
             let choice = if words.len() > 1 { "one of " } else { "" };
             format!("{choice}{}", code_list(words.iter().map(|(word, _)| word)))
         }
         // The page's introduction says that no string has control characters.
-        Kind::Text { allowed, .. } => allowed
+        ValueKind::Text { allowed, .. } => allowed
             .replace('"', "`")
             .replace(" without control characters", ""),
-        Kind::List {
+        ValueKind::List {
             items, least, most, ..
         } => {
             let list = match (*least, *most) {
@@ -328,16 +330,16 @@ fn allowed(kind: &Kind, path: &str, details: &mut String) -> String {
                 allowed(items, path, details)
             )
         }
-        Kind::Object(..) if path == "rules" => "a rule".to_owned(),
-        Kind::Object(..) if path == "refusals" => {
+        ValueKind::Object(..) if path == "rules" => "a rule".to_owned(),
+        ValueKind::Object(..) if path == "refusals" => {
             "an object with `default`, `misconfigured` and the fields of [`statuses`](#statuses)"
                 .to_owned()
         }
-        Kind::Object(..) if path == "defaults" => {
+        ValueKind::Object(..) if path == "defaults" => {
             "an object with the settings of a rule".to_owned()
         }
-        Kind::Object(fields, members) => object(fields, *members, path),
-        Kind::Either(one, other) => {
+        ValueKind::Object(fields, members) => object(fields, *members, path),
+        ValueKind::Either(one, other) => {
             [allowed(one, path, details), allowed(other, path, details)].join(", or ")
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use idempotency::config;
-use idempotency::record::encryption::{LabelPart, Protection};
+use idempotency::record::encryption::{Encryption, LabelPart};
 use serde_json::{Value, json};
 use testkit::cli::settle::service::{CONTROL, PAID, Service, noticed, paid, with_control};
 use testkit::cli::settle::settling::Settling;
@@ -351,7 +351,7 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
         let text = std::fs::read_to_string(config.file())
             .unwrap()
             .replace("2026-12", id);
-        let keys = Protection::load(
+        let keys = Encryption::load(
             &config::load(text.as_bytes()).unwrap().protect.unwrap(),
             seal::key,
         )

@@ -7,7 +7,7 @@ use envoy_yaml::Node;
 
 use crate::gateway::{GrpcRoute, Route, RouteRule, RuleMatch, effective_hostnames};
 use crate::istio::{VirtualMatch, VirtualRoute, VirtualService};
-use crate::kubernetes::{ById, Id, Index, Kind, Location, Resource, Service};
+use crate::kubernetes::{ById, Id, Index, Location, Resource, ResourceKind, Service};
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use crate::target_proxies::{TargetProxies, Usage};
 

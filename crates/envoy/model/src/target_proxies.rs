@@ -5,7 +5,7 @@ use super::istio::{
     IstioGateway, Proxies, Proxy, Selection, VirtualService, gateway_name, ingress_uses_waypoint,
     reaches,
 };
-use super::kubernetes::{Index, Kind, Service, labels_conflict, may_be_same_namespace};
+use super::kubernetes::{Index, ResourceKind, Service, labels_conflict, may_be_same_namespace};
 
 /// Whether the proxies use a route. The variants rise in certainty, so `max` picks the most certain
 /// use.

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use idempotency::config::{Kind, Members, Setting, settings};
+use idempotency::config::{Members, Setting, ValueKind, settings};
 use saphyr::ScalarStyle;
 
 use crate::node::{Node, Value, spells_field};
@@ -160,18 +160,18 @@ fn is_null(spelling: &str) -> bool {
 /// Types the values of a plugin configuration by their settings, so that `name: no` is a text and
 /// `log_fields: no` is not.
 pub fn retype_as_settings(configuration: &mut Node) {
-    retype_as_kind(configuration, &Kind::Object(settings(), Members::Any));
+    retype_as_kind(configuration, &ValueKind::Object(settings(), Members::Any));
 }
 
 /// Changes the types in `node` to those that `kind` expects, where their spelling allows it.
-fn retype_as_kind(node: &mut Node, kind: &Kind) {
+fn retype_as_kind(node: &mut Node, kind: &ValueKind) {
     let spelling = node.unquoted.as_deref();
     match (kind, &mut node.value) {
-        (Kind::Either(first, second), _) => {
+        (ValueKind::Either(first, second), _) => {
             retype_as_kind(node, first);
             retype_as_kind(node, second);
         }
-        (Kind::Object(settings, _), Value::Map(members)) => {
+        (ValueKind::Object(settings, _), Value::Map(members)) => {
             for (name, member) in members {
                 let has_name = |setting: &&Setting| spells_field(name, setting.name);
                 if let Some(setting) = settings.iter().find(has_name) {
@@ -179,23 +179,26 @@ fn retype_as_kind(node: &mut Node, kind: &Kind) {
                 }
             }
         }
-        (Kind::List { items: kind, .. }, Value::List(items)) => {
+        (ValueKind::List { items: kind, .. }, Value::List(items)) => {
             for item in items {
                 retype_as_kind(item, kind);
             }
         }
         // A name with nothing below it, or only comments.
-        (Kind::Object(..), value @ Value::Null) => *value = Value::Map(Vec::new()),
-        (Kind::Boolean | Kind::True, value) if let Some(flag) = spelling.and_then(boolean) => {
+        (ValueKind::Object(..), value @ Value::Null) => *value = Value::Map(Vec::new()),
+        (ValueKind::Boolean | ValueKind::True, value)
+            if let Some(flag) = spelling.and_then(boolean) =>
+        {
             *value = Value::Bool(flag)
         }
-        (Kind::Text { .. }, value @ (Value::Bool(_) | Value::Integer(_) | Value::Float(_)))
-            if let Some(spelling) = spelling =>
-        {
+        (
+            ValueKind::Text { .. },
+            value @ (Value::Bool(_) | Value::Integer(_) | Value::Float(_)),
+        ) if let Some(spelling) = spelling => {
             *value = Value::Text(spelling.to_owned());
         }
         // Passed as text, `1.000` keeps its zeros, so the loader can explain why it is ambiguous.
-        (Kind::Integer(_) | Kind::Size(_), value @ Value::Float(_))
+        (ValueKind::Integer(_) | ValueKind::Size(_), value @ Value::Float(_))
             if let Some(spelling) = spelling.filter(|text| looks_grouped(text)) =>
         {
             *value = Value::Text(spelling.to_owned());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-use idempotency::metrics::{Gauge, Ids, Kind};
+use idempotency::metrics::{Gauge, Ids, MetricKind};
 
 use crate::abi::{self, Buffer, Change, Config, Define};
 
@@ -45,9 +45,9 @@ impl Metrics {
 
         let define = |kind, name: &str| {
             let (define, change): (Define, _) = match kind {
-                Kind::Counter => (abi::http_filter_config_define_counter, count),
-                Kind::Gauge => (abi::http_filter_config_define_gauge, increment),
-                Kind::Histogram => (abi::http_filter_config_define_histogram, record),
+                MetricKind::Counter => (abi::http_filter_config_define_counter, count),
+                MetricKind::Gauge => (abi::http_filter_config_define_gauge, increment),
+                MetricKind::Histogram => (abi::http_filter_config_define_histogram, record),
             };
             let mut id = 0;
             // SAFETY: `id` is writable, and there are no labels.
@@ -55,7 +55,7 @@ impl Metrics {
                 unsafe { define(config, Buffer::from_bytes(name), ptr::null(), 0, &mut id) };
             (status == 0).then_some(Metric { id, change })
         };
-        let panics = define(Kind::Counter, "idempotency.panics");
+        let panics = define(MetricKind::Counter, "idempotency.panics");
         // Each live configuration holds a clone of `OUTBOX`, and this one has none yet.
         let is_only_configuration = Arc::strong_count(&OUTBOX) == 1;
         let ids = Ids::define(settings, define);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use idempotency::config::Config;
 use idempotency_records::audit::WriteAudit;
-use idempotency_records::store::{Kind, MAX_ROUNDS, Store};
+use idempotency_records::store::{MAX_ROUNDS, Store, StoreKind};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::decisions::Decisions;
@@ -87,7 +87,7 @@ impl Console {
     pub fn store_for_changes(&self) -> Store {
         let mut store = self.store.clone();
         if let Store::Database { timeout, .. } = &mut store
-            && self.store.kind() == Kind::Sqlite
+            && self.store.kind() == StoreKind::Sqlite
         {
             *timeout /= MAX_ROUNDS;
         }

@@ -6,7 +6,7 @@ use idempotency::clock::Timestamp;
 use idempotency::config::RecordFormat;
 use idempotency::record::Owner;
 use idempotency::record::compression::compress;
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency::store::ClaimRef;
 
 use crate::answer::Answer;
@@ -20,7 +20,7 @@ pub enum Change<'a> {
     /// With `replaces`, in place of an earlier resolution.
     Resolve {
         answer: &'a Answer,
-        protection: &'a Protection,
+        protection: &'a Encryption,
         replaces: bool,
     },
     /// Deletes the record of an execution that had no effect.
@@ -166,7 +166,7 @@ impl Completion {
     pub(crate) fn new(
         found: &Found,
         answer: &Answer,
-        protection: &Protection,
+        protection: &Encryption,
     ) -> Result<Self, Error> {
         let owner = Owner::from_bytes(new_owner()?);
         let (key, fingerprint) = seal::identity(found)?;

@@ -1,13 +1,13 @@
 //! The kinds of stores, and their names in messages.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum StoreKind {
     Redis,
     Sqlite,
     Postgres,
 }
 
-impl Kind {
+impl StoreKind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Redis => "Redis",

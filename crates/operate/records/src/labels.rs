@@ -3,7 +3,7 @@
 //! Labels are named values such as `key`, `caller` and `path`. They are stored in two parts, for
 //! the request and for the error, and a sealed part is an encrypted one.
 
-use idempotency::record::encryption::{LabelPart, Protection, label_sealed_with};
+use idempotency::record::encryption::{Encryption, LabelPart, label_sealed_with};
 use idempotency::request::key::{MarkName, StoreKey};
 use idempotency::request::labels::{KEY_END_LABEL, KEY_HASH_LABEL, MARK_LABEL};
 use serde_json::{Map, Value};
@@ -36,7 +36,7 @@ impl Labels {
     }
 
     /// Opens the sealed parts for which `keys` has the key.
-    pub(crate) fn reveal(&mut self, record: &StoreKey, keys: &Protection) {
+    pub(crate) fn reveal(&mut self, record: &StoreKey, keys: &Encryption) {
         for (part, text) in std::mem::take(&mut self.sealed) {
             match keys.open_label(record, part, &text) {
                 Some(json) => self.add(part, &json),

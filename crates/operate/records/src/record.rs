@@ -8,7 +8,7 @@ use idempotency::config::RecordFormat;
 use idempotency::record::{Owner, Provenance, Reason};
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 
-use crate::kind::Kind;
+use crate::kind::StoreKind;
 use crate::labels::Labels;
 
 /// The length of a store key in hex digits.
@@ -178,7 +178,7 @@ impl State {
 /// A record as it was read from a store.
 #[derive(Debug, Clone)]
 pub struct Found {
-    pub store: Kind,
+    pub store: StoreKind,
     /// The `key_prefix` and the record's ID, in any store.
     pub name: String,
     pub form: RecordFormat,
@@ -320,7 +320,7 @@ pub fn interpret(key: &str, mut stored: Stored, expires_in: Option<Duration>, no
     });
 
     Found {
-        store: Kind::Redis,
+        store: StoreKind::Redis,
         name: key.to_owned(),
         form: stored.form,
         state,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::Error;
-use crate::kind::Kind;
+use crate::kind::StoreKind;
 pub use crate::record::RECORD_ID_LEN;
 use crate::record::{Found, State};
 
@@ -61,7 +61,7 @@ pub struct Read {
 pub trait Scan {
     fn server(&self) -> &str;
 
-    fn kind(&self) -> Kind;
+    fn kind(&self) -> StoreKind;
 
     fn is_done(&self) -> bool;
 

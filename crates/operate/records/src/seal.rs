@@ -1,8 +1,8 @@
 //! Handles encrypted responses. The keys come from the environment variables named in the
 //! configuration.
 
-use idempotency::config::ProtectConfig;
-use idempotency::record::encryption::Protection;
+use idempotency::config::EncryptionConfig;
+use idempotency::record::encryption::Encryption;
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::{StoreKey, parse_hex};
 
@@ -10,18 +10,18 @@ use crate::Error;
 use crate::record::Found;
 
 /// The encryption keys, if the configuration has `protect`.
-pub fn keys(protect: Option<&ProtectConfig>) -> Result<Protection, Error> {
+pub fn keys(protect: Option<&EncryptionConfig>) -> Result<Encryption, Error> {
     let Some(protect) = protect else {
-        return Ok(Protection::default());
+        return Ok(Encryption::default());
     };
-    Protection::load(protect, |name| std::env::var(name).ok()).map_err(Error::invalid)
+    Encryption::load(protect, |name| std::env::var(name).ok()).map_err(Error::invalid)
 }
 
 /// Loads those encryption keys that the environment has, and skips the others. The result is only
 /// for `reveal_labels`: it encrypts nothing, and its hashes are wrong.
-pub fn label_keys(protect: Option<&ProtectConfig>) -> Protection {
+pub fn label_keys(protect: Option<&EncryptionConfig>) -> Encryption {
     let Some(mut protect) = protect.cloned() else {
-        return Protection::default();
+        return Encryption::default();
     };
 
     let variable = |name: &str| {
@@ -34,15 +34,15 @@ pub fn label_keys(protect: Option<&ProtectConfig>) -> Protection {
 
     // Labels don't need the key for fingerprints, so any other stands in for it.
     let Some(first) = protect.keys.first() else {
-        return Protection::default();
+        return Encryption::default();
     };
     protect.hash_key_env = first.env.clone();
 
-    Protection::load(&protect, variable).unwrap_or_default()
+    Encryption::load(&protect, variable).unwrap_or_default()
 }
 
 /// Decrypts a sealed response in place.
-pub fn reveal(found: &mut Found, keys: &Protection) -> Result<(), Error> {
+pub fn reveal(found: &mut Found, keys: &Encryption) -> Result<(), Error> {
     let Some(response) = &found.response else {
         return Ok(());
     };
@@ -61,7 +61,7 @@ pub fn reveal(found: &mut Found, keys: &Protection) -> Result<(), Error> {
 }
 
 /// Decrypts the labels for which `keys` has the key. The others stay sealed.
-pub fn reveal_labels(found: &mut Found, keys: &Protection) {
+pub fn reveal_labels(found: &mut Found, keys: &Encryption) {
     if found.labels.sealed_with().is_some()
         && let Ok((key, _)) = identity(found)
     {

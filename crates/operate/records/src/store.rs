@@ -6,7 +6,7 @@ pub use idempotency_sql_store::MAX_ROUNDS;
 use idempotency_sql_store::{self as sql, Location};
 
 pub use crate::connection::{Load, Records};
-pub use crate::kind::Kind;
+pub use crate::kind::StoreKind;
 use crate::session::{self, Session};
 use crate::sql_store::Database;
 use crate::{Error, ErrorKind};
@@ -68,17 +68,17 @@ impl Store {
         }
     }
 
-    pub const fn kind(&self) -> Kind {
+    pub const fn kind(&self) -> StoreKind {
         match self {
-            Self::Redis(_) => Kind::Redis,
+            Self::Redis(_) => StoreKind::Redis,
             Self::Database {
                 location: Location::File(_),
                 ..
-            } => Kind::Sqlite,
+            } => StoreKind::Sqlite,
             Self::Database {
                 location: Location::Postgres(_),
                 ..
-            } => Kind::Postgres,
+            } => StoreKind::Postgres,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reads and completes single records, over a connection that it renews after a failure.
 
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency_records::answer::Answer;
 use idempotency_records::audit::{self, WriteAudit};
 use idempotency_records::change::{Change, Signature};
@@ -59,7 +59,7 @@ impl Ledger {
         &mut self,
         asked: &Found,
         answer: &Answer,
-        protection: &Protection,
+        protection: &Encryption,
         warnings: &Warnings,
     ) -> Result<(), Error> {
         // Reading first also replaces a dead connection. A write into one would need an audit line,

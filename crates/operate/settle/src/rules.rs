@@ -7,14 +7,14 @@
 use std::rc::Rc;
 
 use idempotency::config::{self, Config, LabelWord, Mode, OnAbandoned, Rule, Scope, ScopePart};
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency_records::locate::is_foreign;
 use idempotency_records::record::{Found, State};
 use idempotency_records::seal;
 
 pub struct Rules {
     pub key_prefix: String,
-    pub keys: Protection,
+    pub keys: Encryption,
     /// One for each rule whose records can't be completed.
     pub warnings: Vec<String>,
     all: Vec<Rc<Rule>>,

@@ -72,11 +72,11 @@ impl Harm {
 
 /// The warnings of each kind, without the repeats that aliases and copies cause.
 #[derive(Default)]
-pub struct Warnings(BTreeMap<Kind, BTreeSet<Occurrence>>);
+pub struct Warnings(BTreeMap<WarningGroup, BTreeSet<Occurrence>>);
 
 /// What the warnings have in common that are printed as one.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Kind {
+struct WarningGroup {
     harm: Harm,
     /// The whole message, or only the remedy if the rest names a cluster.
     text: String,
@@ -106,7 +106,7 @@ impl Warnings {
             cluster: cluster.map(str::to_owned),
         };
 
-        let occurrences = self.0.entry(Kind { harm, text }).or_default();
+        let occurrences = self.0.entry(WarningGroup { harm, text }).or_default();
         occurrences.insert(occurrence);
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use envoy_templates::buffer_limit;
 use envoy_templates::starter::TWIN_SUFFIX;
 use idempotency::config::Config;
-use idempotency_check::change::{self, Change, Deployment, Kind, Version};
+use idempotency_check::change::{self, Change, ChangeKind, Deployment, Version};
 use idempotency_settings::metadata_key;
 
 /// The replaced configurations whose records may still exist, also those of a rule that has been
@@ -135,7 +135,7 @@ pub fn store_refusal(current: &Config) -> String {
 pub fn effects(old: &Config, new: &Config) -> Vec<Effect> {
     let changes = changes(old, new);
     let effect = |change: &Change| Effect {
-        needs_acceptance: change.kind == Kind::Scope && change.is_certain,
+        needs_acceptance: change.kind == ChangeKind::Scope && change.is_certain,
         is_repetition: changes.iter().any(|main| repeats_for_twin(change, main)),
         text: describe(change),
         fact: change.message.clone(),
@@ -165,7 +165,7 @@ pub fn consequences(history: &History, old: &Config, new: &Config) -> Vec<String
 }
 
 fn describe(change: &Change) -> String {
-    if change.kind == Kind::Fingerprint {
+    if change.kind == ChangeKind::Fingerprint {
         format!("{}: {}", change.message, change.advice)
     } else {
         change.message.clone()
@@ -187,18 +187,21 @@ pub fn changes(old: &Config, new: &Config) -> Vec<Change> {
 }
 
 /// Whether a change of this kind can hide existing records, so that a reload must refuse it.
-const fn is_refused(kind: Kind) -> bool {
+const fn is_refused(kind: ChangeKind) -> bool {
     match kind {
-        Kind::Store | Kind::Scope | Kind::Namespace | Kind::Key | Kind::HashKey | Kind::Unknown => {
-            true
-        }
-        Kind::Format
-        | Kind::Fingerprint
-        | Kind::SealKey
-        | Kind::Coverage
-        | Kind::Limit
-        | Kind::Policy
-        | Kind::Route => false,
+        ChangeKind::Store
+        | ChangeKind::Scope
+        | ChangeKind::Namespace
+        | ChangeKind::Key
+        | ChangeKind::HashKey
+        | ChangeKind::Unknown => true,
+        ChangeKind::Format
+        | ChangeKind::Fingerprint
+        | ChangeKind::SealKey
+        | ChangeKind::Coverage
+        | ChangeKind::Limit
+        | ChangeKind::Policy
+        | ChangeKind::Route => false,
     }
 }
 

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::plugin::Plugin;
 use crate::redis::Redis;
 use crate::reload::{PrivateFolder, Update, Versions};
-use crate::split::Kind;
+use crate::split::PartKind;
 use crate::{Setup, envoy_binary, network};
 
 pub const BOOTSTRAP: &str = "envoy.yaml";
@@ -40,7 +40,7 @@ pub struct EnvoyFiles {
 
 /// A file that a reload replaces.
 struct Reloaded {
-    content: Kind,
+    content: PartKind,
     name: &'static str,
     /// What stands before the names of its counters.
     stats: &'static str,
@@ -140,13 +140,13 @@ impl EnvoyFiles {
 
         [
             Reloaded {
-                content: Kind::Filter,
+                content: PartKind::Filter,
                 name: FILTER,
                 stats: FILTER_STATS,
                 text: self.run.filter(&json),
             },
             Reloaded {
-                content: Kind::ExecutionRoutes,
+                content: PartKind::ExecutionRoutes,
                 name: EXECUTION_ROUTES,
                 stats: ".rds.execution.",
                 text: self.run.execution_routes(
@@ -157,7 +157,7 @@ impl EnvoyFiles {
                 ),
             },
             Reloaded {
-                content: Kind::Routes,
+                content: PartKind::Routes,
                 name: ROUTES,
                 stats: ".rds.ingress.",
                 text: self

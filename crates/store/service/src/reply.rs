@@ -69,7 +69,7 @@ impl Reply {
             }
             Outcome::Unsent => {
                 metrics.unsent.inc();
-                Self::error(NOT_SENT, "the store service has no connection to Redis")
+                Self::error(NOT_SENT, "the store service has no connection to its store")
             }
         }
     }
@@ -81,7 +81,10 @@ impl Reply {
     }
 
     fn lost() -> Self {
-        Self::error(NO_REPLY, "Redis didn't answer the store service in time")
+        Self::error(
+            NO_REPLY,
+            "the store didn't answer the store service in time",
+        )
     }
 
     fn error(code: &str, text: &str) -> Self {

@@ -32,7 +32,7 @@ pub enum Licence {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum ViolationKind {
     /// The upstream ran once more without a licence.
     RanTwice,
     /// The upstream ran after a client had received the key's final result.
@@ -58,7 +58,7 @@ pub enum Kind {
 
 #[derive(Clone, Debug)]
 pub struct Finding {
-    pub kind: Kind,
+    pub kind: ViolationKind,
     pub what: String,
 }
 
@@ -95,7 +95,7 @@ pub fn audit(history: &History) -> Verdict {
     }
 
     for crash in &history.crashes {
-        verdict.find(Kind::Crash, crash.clone());
+        verdict.find(ViolationKind::Crash, crash.clone());
     }
     for rest in &history.rests {
         rest_is_quiet(rest, &mut verdict);
@@ -117,7 +117,7 @@ impl Verdict {
             .collect()
     }
 
-    fn find(&mut self, kind: Kind, what: String) {
+    fn find(&mut self, kind: ViolationKind, what: String) {
         self.findings.push(Finding { kind, what });
     }
 }
@@ -129,18 +129,18 @@ fn rest_is_quiet(rest: &Rest, verdict: &mut Verdict) {
             "Envoy {}: in_flight {} -> {}",
             rest.envoy, rest.in_flight_before, rest.in_flight
         );
-        verdict.find(Kind::Metric, what);
+        verdict.find(ViolationKind::Metric, what);
     }
     if rest.traps == 0 && (rest.in_flight, rest.outbox) != (0, 0) {
         let what = format!(
             "Envoy {}: in_flight {}, outbox {}",
             rest.envoy, rest.in_flight, rest.outbox
         );
-        verdict.find(Kind::Metric, what);
+        verdict.find(ViolationKind::Metric, what);
     }
     for (name, count) in rest.anomalies.iter().filter(|(_, count)| **count > 0) {
         verdict.find(
-            Kind::Metric,
+            ViolationKind::Metric,
             format!("Envoy {}: {name} {count}", rest.envoy),
         );
     }
@@ -172,7 +172,7 @@ fn memory_is_bounded(history: &History, life: &Life, verdict: &mut Verdict) {
             records >> 20,
             life.traps
         );
-        verdict.find(Kind::Memory, what);
+        verdict.find(ViolationKind::Memory, what);
     }
 }
 
@@ -223,13 +223,13 @@ impl KeyAudit<'_> {
 
         if let Some(after) = self.key.wedged {
             self.find(
-                Kind::Wedged,
+                ViolationKind::Wedged,
                 format!("no answer but 409 and 503 for {after} ms after the storm"),
             );
         }
     }
 
-    fn find(&mut self, kind: Kind, what: String) {
+    fn find(&mut self, kind: ViolationKind, what: String) {
         let mut what = format!("{} ({:?}): {what}", self.name, self.key.rule);
         if self.verdict.findings.len() < FINDINGS_WITH_STORY {
             what.push_str(&self.story());
@@ -288,7 +288,7 @@ impl KeyAudit<'_> {
             Some(licence) => *self.verdict.licences.entry(licence).or_default() += 1,
             None => {
                 let what = format!("run {} after run {} has no licence", next.nth, before.nth);
-                self.find(Kind::RanTwice, what);
+                self.find(ViolationKind::RanTwice, what);
             }
         }
     }
@@ -382,7 +382,10 @@ impl KeyAudit<'_> {
         let asked =
             |one: &Try| one.id == run.by && one.variant == run.variant && one.sent <= run.start;
         if !self.key.tries.iter().any(asked) {
-            self.find(Kind::ForeignBytes, format!("nobody asked for {run:?}"));
+            self.find(
+                ViolationKind::ForeignBytes,
+                format!("nobody asked for {run:?}"),
+            );
         }
     }
 
@@ -394,7 +397,7 @@ impl KeyAudit<'_> {
         let begin = self.key.tries.iter().map(|one| one.sent).min().unwrap_or(0);
         if self.key.rule.retains() || !self.was_disturbed(begin, run.start) {
             self.find(
-                Kind::StrangeAnswer,
+                ViolationKind::StrangeAnswer,
                 format!("run {} was told attempt {}", run.nth, run.attempt),
             );
         }
@@ -503,10 +506,10 @@ impl KeyAudit<'_> {
         };
 
         if !just {
-            self.find(Kind::UnjustRefusal, format!("{answer:?}"));
+            self.find(ViolationKind::UnjustRefusal, format!("{answer:?}"));
         }
         if *body != Body::Own || *replayed {
-            self.find(Kind::ForeignBytes, format!("{answer:?}"));
+            self.find(ViolationKind::ForeignBytes, format!("{answer:?}"));
         }
     }
 
@@ -520,7 +523,7 @@ impl KeyAudit<'_> {
         } = body
         else {
             if whole.is_some() || matches!(body, Body::Strange(_)) {
-                self.find(Kind::StrangeAnswer, format!("{one:?}"));
+                self.find(ViolationKind::StrangeAnswer, format!("{one:?}"));
             }
             return;
         };
@@ -531,28 +534,28 @@ impl KeyAudit<'_> {
             .iter()
             .find(|run| run.nth == *nth && run.variant == *variant);
         let Some(run) = run.filter(|_| key == self.name && *variant == one.variant) else {
-            return self.find(Kind::ForeignBytes, format!("{one:?}"));
+            return self.find(ViolationKind::ForeignBytes, format!("{one:?}"));
         };
 
         let Some(answer) = whole else {
             if *length > run.length {
-                self.find(Kind::ForeignBytes, format!("{one:?}"));
+                self.find(ViolationKind::ForeignBytes, format!("{one:?}"));
             }
             return;
         };
         if answer.status != run.status || *length != run.length || run.broken {
             self.find(
-                Kind::ForeignBytes,
+                ViolationKind::ForeignBytes,
                 format!("{one:?} is not what {run:?} gave"),
             );
         } else if answer.replayed && is_released(self.key.rule, run.status) {
             self.find(
-                Kind::UnjustRefusal,
+                ViolationKind::UnjustRefusal,
                 format!("a status that is not kept was replayed: {one:?}"),
             );
         } else if !answer.replayed && run.by != one.id {
             self.find(
-                Kind::NotItsOwnRun,
+                ViolationKind::NotItsOwnRun,
                 format!("{one:?} got the first answer of {run:?}"),
             );
         }
@@ -572,7 +575,7 @@ impl KeyAudit<'_> {
                 let on_its_way = self.left_at(run).is_some_and(|at| at <= first.ended);
                 if !on_its_way && !self.forgot(first.sent, run.start) {
                     self.find(
-                        Kind::RanAfterItsEnd,
+                        ViolationKind::RanAfterItsEnd,
                         format!("run {} after {end:?}", run.nth),
                     );
                 }
@@ -584,9 +587,9 @@ impl KeyAudit<'_> {
                 let ordered = other.sent > first.ended || first.sent > other.ended;
                 if end != also && (replays || ordered) && !self.forgot(both.start, both.end) {
                     let kind = if replays {
-                        Kind::ReplaysDiffer
+                        ViolationKind::ReplaysDiffer
                     } else {
-                        Kind::Unsettled
+                        ViolationKind::Unsettled
                     };
                     self.find(kind, format!("{end:?}, and {also:?}"));
                 }
@@ -603,7 +606,10 @@ impl KeyAudit<'_> {
                     false => answer.problem.is_none() && answer.body != Body::Own,
                 };
                 if undone && !self.forgot(first.sent, later.ended) {
-                    self.find(Kind::Unsettled, format!("{end:?}, later {answer:?}"));
+                    self.find(
+                        ViolationKind::Unsettled,
+                        format!("{end:?}, later {answer:?}"),
+                    );
                 }
             }
         }
@@ -612,14 +618,17 @@ impl KeyAudit<'_> {
     /// Checks that the last try of a key that was ever replayed got the replay.
     fn replay_lasts(&mut self) {
         if self.key.tries.iter().any(is_replay) && !self.key.tries.last().is_some_and(is_replay) {
-            self.find(Kind::Unsettled, "no longer replayed".to_owned());
+            self.find(ViolationKind::Unsettled, "no longer replayed".to_owned());
         }
     }
 
     fn refusal_lasts(&mut self) {
         let is_refused = |one| end_of(one) == Some(End::NotKept);
         if self.key.tries.iter().any(is_refused) && self.key.tries.last().is_some_and(is_replay) {
-            self.find(Kind::Unsettled, "replayed after a final refusal".to_owned());
+            self.find(
+                ViolationKind::Unsettled,
+                "replayed after a final refusal".to_owned(),
+            );
         }
     }
 

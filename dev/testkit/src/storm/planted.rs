@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::audit::{Kind, Licence, audit};
+use super::audit::{Licence, ViolationKind, audit};
 use super::history::{
     Answer, Body, Execution, Fault, Got, Happened, History, KeyHistory, Life, Millis, Rest, Rule,
     Scenario, Try, mark, repeated_to_length,
@@ -120,7 +120,12 @@ fn key(history: &mut History) -> &mut KeyHistory {
 }
 
 /// Asserts that `spoil` causes a finding of this kind.
-fn spoiled(what: &str, mut history: History, kind: Kind, spoil: impl FnOnce(&mut History)) {
+fn spoiled(
+    what: &str,
+    mut history: History,
+    kind: ViolationKind,
+    spoil: impl FnOnce(&mut History),
+) {
     let before = audit(&history);
     assert!(before.findings.is_empty(), "{what}: {:?}", before.findings);
 
@@ -185,18 +190,26 @@ fn audit_allows_a_run_that_was_on_its_way_when_its_client_left() {
 
 #[test]
 fn audit_finds_a_run_without_a_licence() {
-    spoiled("nothing was broken", healthy(), Kind::RanTwice, |history| {
-        key(history).executions.push(run(2, 3, 1101));
-    });
+    spoiled(
+        "nothing was broken",
+        healthy(),
+        ViolationKind::RanTwice,
+        |history| {
+            key(history).executions.push(run(2, 3, 1101));
+        },
+    );
 
     let takeover = || taken_over(Store::Redis, Rule::Takeover);
-    spoiled("nobody was killed", takeover(), Kind::RanTwice, |history| {
-        history.faults.clear()
-    });
+    spoiled(
+        "nobody was killed",
+        takeover(),
+        ViolationKind::RanTwice,
+        |history| history.faults.clear(),
+    );
     spoiled(
         "another Envoy was killed",
         takeover(),
-        Kind::RanTwice,
+        ViolationKind::RanTwice,
         |history| {
             history.faults[0].fault = Fault::EnvoyKilled(1);
         },
@@ -204,30 +217,38 @@ fn audit_finds_a_run_without_a_licence() {
     spoiled(
         "a reload is no licence",
         takeover(),
-        Kind::RanTwice,
+        ViolationKind::RanTwice,
         |history| {
             history.faults[0].fault = Fault::Reloaded(0);
         },
     );
 
-    spoiled("within the lease", takeover(), Kind::RanTwice, |history| {
-        key(history).executions[1].start = 2900;
-        key(history).tries[1].sent = 2890;
-    });
+    spoiled(
+        "within the lease",
+        takeover(),
+        ViolationKind::RanTwice,
+        |history| {
+            key(history).executions[1].start = 2900;
+            key(history).tries[1].sent = 2890;
+        },
+    );
     spoiled(
         "the attempt is not told",
         takeover(),
-        Kind::RanTwice,
+        ViolationKind::RanTwice,
         |history| key(history).executions[1].attempt = 1,
     );
-    spoiled("under retain", takeover(), Kind::RanTwice, |history| {
-        key(history).rule = Rule::Retain
-    });
+    spoiled(
+        "under retain",
+        takeover(),
+        ViolationKind::RanTwice,
+        |history| key(history).rule = Rule::Retain,
+    );
 
     spoiled(
         "though the client had its answer",
         takeover(),
-        Kind::RanTwice,
+        ViolationKind::RanTwice,
         |history| {
             key(history).executions[0].answered = Some(1007);
             key(history).tries[0].got = made(1, false);
@@ -237,7 +258,7 @@ fn audit_finds_a_run_without_a_licence() {
     spoiled(
         "another worker's VM trapped",
         takeover(),
-        Kind::RanTwice,
+        ViolationKind::RanTwice,
         |history| {
             history.faults[0].fault = Fault::TrapAtRequest(0);
             // Without this pause the response counts as stored, which alone rules out a takeover.
@@ -259,14 +280,14 @@ fn audit_finds_a_run_without_a_licence() {
     spoiled(
         "the embedded store's process lived on",
         forgotten,
-        Kind::RanTwice,
+        ViolationKind::RanTwice,
         |history| history.faults.clear(),
     );
 
     spoiled(
         "the client left, that frees no key",
         takeover(),
-        Kind::RanTwice,
+        ViolationKind::RanTwice,
         |history| {
             history.faults.clear();
             key(history).tries[0].got = Got::HungUp;
@@ -298,7 +319,7 @@ fn audit_finds_answers_that_do_not_belong_to_the_key() {
         ("a run that never was", body(KEY, 7, 0, 100)),
         ("cut short", body(KEY, 1, 0, 99)),
     ] {
-        spoiled(what, healthy(), Kind::ForeignBytes, |history| {
+        spoiled(what, healthy(), ViolationKind::ForeignBytes, |history| {
             key(history).tries[2].got = replay(body)
         });
     }
@@ -306,7 +327,7 @@ fn audit_finds_answers_that_do_not_belong_to_the_key() {
     spoiled(
         "another body came to the upstream",
         healthy(),
-        Kind::ForeignBytes,
+        ViolationKind::ForeignBytes,
         |history| {
             key(history).executions[0].variant = 1;
             key(history)
@@ -316,13 +337,16 @@ fn audit_finds_answers_that_do_not_belong_to_the_key() {
         },
     );
 
-    spoiled("another status", healthy(), Kind::ForeignBytes, |history| {
-        key(history).executions[0].status = 201
-    });
+    spoiled(
+        "another status",
+        healthy(),
+        ViolationKind::ForeignBytes,
+        |history| key(history).executions[0].status = 201,
+    );
     spoiled(
         "a refusal with a key's bytes",
         healthy(),
-        Kind::ForeignBytes,
+        ViolationKind::ForeignBytes,
         |history| {
             let Got::Whole(answer) = &mut key(history).tries[1].got else {
                 panic!("a refusal")
@@ -331,13 +355,18 @@ fn audit_finds_answers_that_do_not_belong_to_the_key() {
         },
     );
 
-    spoiled("mixed bytes", healthy(), Kind::StrangeAnswer, |history| {
-        key(history).tries[2].got = replay(Body::Strange(String::new()));
-    });
+    spoiled(
+        "mixed bytes",
+        healthy(),
+        ViolationKind::StrangeAnswer,
+        |history| {
+            key(history).tries[2].got = replay(Body::Strange(String::new()));
+        },
+    );
     spoiled(
         "somebody else's first answer",
         healthy(),
-        Kind::NotItsOwnRun,
+        ViolationKind::NotItsOwnRun,
         |history| {
             key(history).tries[3].got = made(1, false);
         },
@@ -346,7 +375,7 @@ fn audit_finds_answers_that_do_not_belong_to_the_key() {
     spoiled(
         "replays of two runs",
         taken_over(Store::Redis, Rule::Takeover),
-        Kind::ReplaysDiffer,
+        ViolationKind::ReplaysDiffer,
         |history| {
             key(history).tries.push(try_of(4, 3190, made(1, true)));
         },
@@ -390,7 +419,7 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
     spoiled(
         "in flight after a replay",
         healthy(),
-        Kind::Unsettled,
+        ViolationKind::Unsettled,
         |history| {
             key(history)
                 .tries
@@ -401,7 +430,7 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
     spoiled(
         "failed after a replay",
         healthy(),
-        Kind::Unsettled,
+        ViolationKind::Unsettled,
         |history| {
             key(history).executions[0].broken = true;
             key(history)
@@ -413,7 +442,7 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
     spoiled(
         "a run after a replay",
         healthy(),
-        Kind::RanAfterItsEnd,
+        ViolationKind::RanAfterItsEnd,
         |history| {
             key(history).executions.push(run(2, 5, 1301));
         },
@@ -422,7 +451,7 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
     spoiled(
         "another body is answered after a replay",
         healthy(),
-        Kind::Unsettled,
+        ViolationKind::Unsettled,
         |history| {
             key(history).tries.push(Try {
                 variant: 1,
@@ -444,7 +473,7 @@ fn audit_finds_refusals_without_a_cause() {
         ("a refusal that nobody asked for", refused(400, "invalid-key", None)),
     ];
     for (what, got) in cases {
-        spoiled(what, healthy(), Kind::UnjustRefusal, |history| {
+        spoiled(what, healthy(), ViolationKind::UnjustRefusal, |history| {
             key(history).tries[2].got = got
         });
     }
@@ -452,7 +481,7 @@ fn audit_finds_refusals_without_a_cause() {
     spoiled(
         "a second attempt though nothing broke",
         healthy(),
-        Kind::StrangeAnswer,
+        ViolationKind::StrangeAnswer,
         |history| {
             key(history).executions[0].attempt = 2;
         },
@@ -475,17 +504,17 @@ fn a_crash_excuses_a_lost_response_only_before_its_client_had_it() {
     spoiled(
         "its client had it",
         cut_off,
-        Kind::UnjustRefusal,
+        ViolationKind::UnjustRefusal,
         |history| key(history).tries[0].got = made(1, false),
     );
 }
 
 #[test]
 fn audit_finds_what_is_left_behind() {
-    spoiled("a wedge", healthy(), Kind::Wedged, |history| {
+    spoiled("a wedge", healthy(), ViolationKind::Wedged, |history| {
         key(history).wedged = Some(9000)
     });
-    spoiled("a crash", healthy(), Kind::Crash, |history| {
+    spoiled("a crash", healthy(), ViolationKind::Crash, |history| {
         history.crashes.push("Envoy 0".into())
     });
 
@@ -499,12 +528,12 @@ fn audit_finds_what_is_left_behind() {
         ("a host call that failed", Rest { anomalies, ..quiet() }),
     ];
     for (what, rest) in cases {
-        spoiled(what, healthy(), Kind::Metric, |history| {
+        spoiled(what, healthy(), ViolationKind::Metric, |history| {
             history.rests.push(rest)
         });
     }
 
-    spoiled("a leak", healthy(), Kind::Memory, |history| {
+    spoiled("a leak", healthy(), ViolationKind::Memory, |history| {
         let (rss_begin, rss_end) = (100 << 20, 200 << 20);
         history.lives.push(Life {
             envoy: 0,
@@ -526,13 +555,24 @@ fn without_chaos_only_an_interruption_excuses_a_second_run_or_a_loss() {
     let undisturbed = |history: &mut History| key(history).interruptions = 0;
 
     let twice = interrupted(Scenario::Outages, taken_over(Store::Redis, Rule::Takeover));
-    spoiled("no kill", twice.clone(), Kind::RanTwice, undisturbed);
-    spoiled("under retain", twice.clone(), Kind::RanTwice, |history| {
-        key(history).rule = Rule::Retain
-    });
-    spoiled("no last replay", twice, Kind::Unsettled, |history| {
-        key(history).tries.push(try_of(4, 4000, Got::Lost))
-    });
+    spoiled(
+        "no kill",
+        twice.clone(),
+        ViolationKind::RanTwice,
+        undisturbed,
+    );
+    spoiled(
+        "under retain",
+        twice.clone(),
+        ViolationKind::RanTwice,
+        |history| key(history).rule = Rule::Retain,
+    );
+    spoiled(
+        "no last replay",
+        twice,
+        ViolationKind::Unsettled,
+        |history| key(history).tries.push(try_of(4, 4000, Got::Lost)),
+    );
 
     for scenario in [
         Scenario::Outages,
@@ -547,10 +587,18 @@ fn without_chaos_only_an_interruption_excuses_a_second_run_or_a_loss() {
         };
         let failed = lost(refused(424, "failed", Some("reset")));
         let not_kept = lost(refused(409, "response-not-kept", None));
-        spoiled("failed", failed, Kind::UnjustRefusal, undisturbed);
-        spoiled("lost", not_kept.clone(), Kind::UnjustRefusal, undisturbed);
-        spoiled("found again", not_kept, Kind::Unsettled, |history| {
-            key(history).tries.push(try_of(4, 1200, made(1, true)))
-        });
+        spoiled("failed", failed, ViolationKind::UnjustRefusal, undisturbed);
+        spoiled(
+            "lost",
+            not_kept.clone(),
+            ViolationKind::UnjustRefusal,
+            undisturbed,
+        );
+        spoiled(
+            "found again",
+            not_kept,
+            ViolationKind::Unsettled,
+            |history| key(history).tries.push(try_of(4, 1200, made(1, true))),
+        );
     }
 }

@@ -8,7 +8,7 @@ mod members;
 use std::borrow::Cow;
 
 use self::hits::Hits;
-use super::declared::{Declared, Encoding, Kind};
+use super::declared::{BodyFormat, Declared, Encoding};
 use crate::encoding::json_pointer::Pointer;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -16,7 +16,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// Whether a body that is declared as a form begins like JSON or with a byte order mark. Nearly any
 /// text parses as a form, so the parser may accept it and still miss its values.
 pub(crate) fn may_be_misread(declared: &Declared, body: &[u8]) -> bool {
-    declared.format == Kind::Form
+    declared.format == BodyFormat::Form
         && (body.starts_with(BYTE_ORDER_MARK) || members::begins_like_json(&as_utf8(body)))
 }
 
@@ -34,9 +34,9 @@ pub(crate) fn search(declared: &Declared, body: &[u8], sought: &[Pointer]) -> Op
         .is_some_and(|hits| hits.values.iter().any(Option::is_some));
     let mut hits = match &declared.format {
         _ if has_json_hit => json?,
-        Kind::Form => fields::in_form(&text, sought),
-        Kind::Multipart(boundary) => fields::in_multipart(body, boundary, sought)?,
-        Kind::Json | Kind::Encoded | Kind::Other => json?,
+        BodyFormat::Form => fields::in_form(&text, sought),
+        BodyFormat::Multipart(boundary) => fields::in_multipart(body, boundary, sought)?,
+        BodyFormat::Json | BodyFormat::Encoded | BodyFormat::Other => json?,
     };
 
     hits.is_exhaustive &= declared.encoding != Encoding::Opaque;

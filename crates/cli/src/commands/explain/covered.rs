@@ -11,7 +11,7 @@ use idempotency::request::fingerprint::FingerprintHasher;
 use idempotency::request::grpc::{is_call, unary_message};
 use idempotency::request::key::parse_key;
 use idempotency::request::key_sources::{places, read_key};
-use idempotency::request::payload::{CanonicalizeError, Kind, Selection};
+use idempotency::request::payload::{BodyFormat, CanonicalizeError, Selection};
 use idempotency::request::scope::resolve_scope;
 use serde::Serialize;
 
@@ -299,7 +299,7 @@ fn compared_body(rule: &Rule, request: &Request) -> Vec<Part> {
 
 fn canonical_form(request: &Request, selection: &Selection) -> Result<String, CanonicalizeError> {
     let mut form = Vec::new();
-    Kind::from_headers(&request.headers)
+    BodyFormat::from_headers(&request.headers)
         .read(&request.body, selection, &[])?
         .write(&mut |piece| form.extend_from_slice(piece));
     Ok(text(&form))

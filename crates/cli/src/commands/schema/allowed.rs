@@ -1,16 +1,18 @@
 //! Describes a setting's allowed values, for both the schema and the reference.
 
-use idempotency::config::{Kind, Members};
+use idempotency::config::{Members, ValueKind};
 
 /// Renders the allowed values as Markdown. Nested settings get separate rows.
-pub fn describe_allowed(kind: &Kind) -> String {
+pub fn describe_allowed(kind: &ValueKind) -> String {
     match kind {
-        Kind::Boolean => "`true`, `false`".to_owned(),
-        Kind::True => "`true`".to_owned(),
-        Kind::Json => "any JSON".to_owned(),
-        Kind::Integer(range) | Kind::Size(range) => format!("{} to {}", range.start(), range.end()),
-        Kind::Duration(least, most) => format!("`\"{least}\"` to `\"{most}\"`"),
-        Kind::Words(words) => {
+        ValueKind::Boolean => "`true`, `false`".to_owned(),
+        ValueKind::True => "`true`".to_owned(),
+        ValueKind::Json => "any JSON".to_owned(),
+        ValueKind::Integer(range) | ValueKind::Size(range) => {
+            format!("{} to {}", range.start(), range.end())
+        }
+        ValueKind::Duration(least, most) => format!("`\"{least}\"` to `\"{most}\"`"),
+        ValueKind::Words(words) => {
             if words.iter().all(|(_, meaning)| !meaning.is_empty()) {
                 let lines: Vec<_> = words
                     .iter()
@@ -24,7 +26,7 @@ pub fn describe_allowed(kind: &Kind) -> String {
                 .collect();
             words.join(", ")
         }
-        Kind::Text {
+        ValueKind::Text {
             allowed, refused, ..
         } => {
             let allowed = allowed.replace('"', "`");
@@ -34,7 +36,7 @@ pub fn describe_allowed(kind: &Kind) -> String {
             let refused: Vec<_> = refused.iter().map(|name| format!("`{name}`")).collect();
             format!("{allowed}, but none of {}", refused.join(", "))
         }
-        Kind::List {
+        ValueKind::List {
             items, least, most, ..
         } => {
             let least = if *least == 0 { "" } else { "at least one, " };
@@ -45,11 +47,11 @@ pub fn describe_allowed(kind: &Kind) -> String {
             };
             format!("{least}{most}each item: {}", describe_allowed(items))
         }
-        Kind::Object(_, Members::Any) => "any of the fields below".to_owned(),
-        Kind::Object(_, Members::One | Members::OneOrPair(..)) => {
+        ValueKind::Object(_, Members::Any) => "any of the fields below".to_owned(),
+        ValueKind::Object(_, Members::One | Members::OneOrPair(..)) => {
             "exactly one of the fields below".to_owned()
         }
-        Kind::Either(left, right) => {
+        ValueKind::Either(left, right) => {
             [describe_allowed(left), describe_allowed(right)].join(", or ")
         }
     }

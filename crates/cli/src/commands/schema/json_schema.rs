@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use clap::CommandFactory as _;
 use idempotency::config::{
-    Kind, Members, Setting, camel_case, duration_pattern, in_any_case, settings, size_pattern,
+    Members, Setting, ValueKind, camel_case, duration_pattern, in_any_case, settings, size_pattern,
 };
 use idempotency_settings::{EnvoySection, RunSection};
 use serde_json::{Map, Value, json};
@@ -152,7 +152,7 @@ fn setting_schema(setting: &Setting) -> Value {
     let mut description = strip_markdown(setting.description);
     if matches!(
         setting.kind,
-        Kind::Duration(..) | Kind::Words(_) | Kind::Text { .. }
+        ValueKind::Duration(..) | ValueKind::Words(_) | ValueKind::Text { .. }
     ) {
         let _ = write!(
             description,
@@ -174,20 +174,20 @@ fn setting_schema(setting: &Setting) -> Value {
 }
 
 /// Builds the schema for the values of one kind of setting.
-fn kind_schema(kind: &Kind) -> Value {
+fn kind_schema(kind: &ValueKind) -> Value {
     match kind {
-        Kind::Boolean => json!({ "type": "boolean" }),
-        Kind::True => json!({ "const": true }),
-        Kind::Json => json!({}),
-        Kind::Integer(range) => number(range, "^[0-9]+$"),
-        Kind::Size(range) => number(range, &size_pattern()),
-        Kind::Duration(least, most) => json!({
+        ValueKind::Boolean => json!({ "type": "boolean" }),
+        ValueKind::True => json!({ "const": true }),
+        ValueKind::Json => json!({}),
+        ValueKind::Integer(range) => number(range, "^[0-9]+$"),
+        ValueKind::Size(range) => number(range, &size_pattern()),
+        ValueKind::Duration(least, most) => json!({
             "type": "string",
             "pattern": duration_pattern(),
             "x-minimum": least,
             "x-maximum": most,
         }),
-        Kind::Words(words) => {
+        ValueKind::Words(words) => {
             let mut words: Vec<Value> = words.iter().map(|(word, _)| json!(word)).collect();
             if !words.contains(&json!("off")) {
                 return json!({ "type": "string", "enum": words });
@@ -196,7 +196,7 @@ fn kind_schema(kind: &Kind) -> Value {
             words.push(json!(false));
             json!({ "type": ["string", "boolean"], "enum": words })
         }
-        Kind::Text {
+        ValueKind::Text {
             pattern, refused, ..
         } => {
             let mut text = json!({ "type": "string", "pattern": pattern });
@@ -209,7 +209,7 @@ fn kind_schema(kind: &Kind) -> Value {
             }
             text
         }
-        Kind::List {
+        ValueKind::List {
             items,
             least,
             most,
@@ -226,8 +226,10 @@ fn kind_schema(kind: &Kind) -> Value {
             }
             list
         }
-        Kind::Object(settings, members) => object(settings, *members),
-        Kind::Either(left, right) => json!({ "anyOf": [kind_schema(left), kind_schema(right)] }),
+        ValueKind::Object(settings, members) => object(settings, *members),
+        ValueKind::Either(left, right) => {
+            json!({ "anyOf": [kind_schema(left), kind_schema(right)] })
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use idempotency::config::{Kind, Setting, settings};
+use idempotency::config::{Setting, ValueKind, settings};
 use idempotency::http::header_names::{TABLE, Trait};
 
 use super::allowed::describe_allowed;
@@ -167,17 +167,17 @@ fn write_row(row: &[&str], text: &mut String) {
     text.push_str("|\n");
 }
 
-fn type_name(kind: &Kind) -> String {
+fn type_name(kind: &ValueKind) -> String {
     let name = match kind {
-        Kind::Boolean | Kind::True => "boolean",
-        Kind::Json => "JSON",
-        Kind::Integer(_) => "integer",
-        Kind::Size(_) => "size",
-        Kind::Duration(..) => "duration",
-        Kind::Words(_) | Kind::Text { .. } => "string",
-        Kind::List { .. } => "list",
-        Kind::Object(..) => "object",
-        Kind::Either(left, right) => {
+        ValueKind::Boolean | ValueKind::True => "boolean",
+        ValueKind::Json => "JSON",
+        ValueKind::Integer(_) => "integer",
+        ValueKind::Size(_) => "size",
+        ValueKind::Duration(..) => "duration",
+        ValueKind::Words(_) | ValueKind::Text { .. } => "string",
+        ValueKind::List { .. } => "list",
+        ValueKind::Object(..) => "object",
+        ValueKind::Either(left, right) => {
             let left = type_name(left);
             let right = type_name(right);
             return if left == right {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency_run::split::{Change, Kind, Split};
+use idempotency_run::split::{Change, PartKind, Split};
 use serde_json::Value;
 use testkit::files::{project, read};
 use testkit::manifests::edit;
@@ -22,7 +22,7 @@ fn started() -> (Folder, Split) {
 /// Each virtual host of the execution listener as "domains: routes", with a route's cluster for it.
 fn execution_hosts(split: &Split) -> Vec<String> {
     let mut parts = split.parts.iter();
-    let part = parts.find(|part| part.kind == Kind::ExecutionRoutes);
+    let part = parts.find(|part| part.kind == PartKind::ExecutionRoutes);
     let file: Value = serde_json::from_str(&part.unwrap().content(0)).unwrap();
 
     let hosts = file["resources"][0]["virtual_hosts"].as_array().unwrap();
@@ -221,7 +221,10 @@ fn the_context_is_written_for_both_rules_while_the_filter_changes() {
 
     let swap = swap_to(&running, &fresh_output(&folder));
 
-    let filters = swap.parts.iter().filter(|part| part.kind == Kind::Filter);
+    let filters = swap
+        .parts
+        .iter()
+        .filter(|part| part.kind == PartKind::Filter);
     let steps: Vec<_> = filters
         .map(|part| {
             let covers = |path| part.content(0).contains(&format!(r#""prefix": "{path}"#));
@@ -250,7 +253,7 @@ fn earlier_routes_stay_behind_the_pause_routes_of_the_new_output() {
 
     let swap = swap_to(&running, &output);
 
-    assert_eq!(swap.parts[0].kind, Kind::Clusters);
+    assert_eq!(swap.parts[0].kind, PartKind::Clusters);
     assert_eq!(execution_hosts(&swap.next), ["*: pause.till till shop"]);
     assert!(matches!(swap.next.change_to(&output), Change::None));
 

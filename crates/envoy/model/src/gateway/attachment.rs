@@ -13,7 +13,7 @@ use super::patch_policy::EnvoyPatchPolicy;
 use super::policy::{BackendTrafficPolicy, EnvoyExtensionPolicy, Gate, Policy, SecurityPolicy};
 use super::route::{Route, RouteRule};
 use super::target::Target;
-use crate::kubernetes::{ById, Id, Index, Kind, Workload, may_be_same_namespace};
+use crate::kubernetes::{ById, Id, Index, ResourceKind, Workload, may_be_same_namespace};
 
 /// How much another policy's target spans, compared with that of the filter's policy. Of several
 /// policies of a kind, a route gets the narrowest, and among equals the oldest.
@@ -173,7 +173,7 @@ impl<'m> Attachment<'m> {
     /// policy is listed once for each such target.
     pub fn neighbours<P>(&self, index: &Index<'m>) -> Vec<Neighbour<'m, P>>
     where
-        P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
+        P: ResourceKind<'m> + Deref<Target = Policy<'m>> + Copy,
     {
         let mut found = Vec::new();
 
@@ -201,7 +201,7 @@ impl<'m> Attachment<'m> {
     /// the filter's targets has a policy of its own that overrides that field.
     fn neighbours_in_effect<P>(&self, index: &Index<'m>, field: &str) -> Vec<Neighbour<'m, P>>
     where
-        P: Kind<'m> + Deref<Target = Policy<'m>> + Copy,
+        P: ResourceKind<'m> + Deref<Target = Policy<'m>> + Copy,
     {
         let mut found = self.neighbours::<P>(index);
 

@@ -7,7 +7,7 @@ use envoy_yaml::{Manifest, Node, backend_prefix, namespace};
 use super::gateways::Gateway;
 use super::patch_policy::EnvoyPatchPolicy;
 use super::policy::{ClientTrafficPolicy, EnvoyExtensionPolicy};
-use crate::kubernetes::{Kind, Resource, resources};
+use crate::kubernetes::{Resource, ResourceKind, resources};
 
 /// An entry of `spec.backends`, which becomes one cluster for each Gateway.
 pub struct Backend<'m> {

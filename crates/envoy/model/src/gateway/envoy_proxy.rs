@@ -7,7 +7,7 @@ use regex_syntax::escape;
 
 use super::gateways::ParametersRef;
 use crate::envoy::KeptStats;
-use crate::kubernetes::{Index, Kind, Location, Resource, Scaling, parse_duration, view};
+use crate::kubernetes::{Index, Location, Resource, ResourceKind, Scaling, parse_duration, view};
 
 /// The types of filters in Envoy Gateway's own order.
 const DEFAULT_ORDER: &str = "custom_response health_check fault cors csrf header_mutation ext_authz api_key_auth basic_auth oauth2 jwt_authn \

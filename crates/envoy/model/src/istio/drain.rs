@@ -6,7 +6,7 @@ use envoy_yaml::Node;
 
 use super::proxies::Proxies;
 use crate::gateway::Gateway;
-use crate::kubernetes::{Index, Kind, parse_duration};
+use crate::kubernetes::{Index, ResourceKind, parse_duration};
 
 impl Proxies<'_, '_> {
     /// Finds the shortest `terminationDrainDuration` of the selected pods. A pod's annotation wins

@@ -8,8 +8,8 @@ use envoy_yaml::{Node, Span};
 use crate::envoy::{enabled_settings, find_all};
 use crate::gateway::is_path_only;
 use crate::kubernetes::{
-    ISTIO_GATEWAY, Id, Kind, Location, Resource, Service, is_time_limit, may_be_same_namespace,
-    parse_duration, view,
+    ISTIO_GATEWAY, Id, Location, Resource, ResourceKind, Service, is_time_limit,
+    may_be_same_namespace, parse_duration, view,
 };
 use crate::rewrite::Rewrite;
 

@@ -6,7 +6,7 @@ use super::patch::Context;
 use super::selection::{Mode, Selection, reaches};
 use crate::gateway::Gateway;
 use crate::kubernetes::{
-    Index, Kind, Labels, Service, Workload, label_value, may_be_same_namespace,
+    Index, Labels, ResourceKind, Service, Workload, label_value, may_be_same_namespace,
 };
 
 /// The kind of proxy that a resource is for, as far as the files show it. The order matters: of

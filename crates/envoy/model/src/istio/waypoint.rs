@@ -5,7 +5,7 @@ use envoy_yaml::Node;
 use super::extension::EnvoyFilter;
 use super::networking::VirtualService;
 use crate::gateway::{Gateway, GatewayClass, HttpRoute};
-use crate::kubernetes::{Index, Kind, Resource, Service, may_be_same_namespace};
+use crate::kubernetes::{Index, Resource, ResourceKind, Service, may_be_same_namespace};
 
 /// The label of a waypoint that says which traffic it takes.
 pub const WAYPOINT_FOR: &str = "istio.io/waypoint-for";

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use envoy_yaml::{Filter, Manifest};
 
 use super::labels::Labels;
-use super::resource::{Id, Kind, Resource};
+use super::resource::{Id, Resource, ResourceKind};
 use super::workload::Workload;
 
 /// A map from a resource's kind, name and namespace to any number of values.
@@ -103,15 +103,15 @@ impl<'m> Index<'m> {
         }
     }
 
-    pub fn all<T: Kind<'m>>(&self) -> impl Iterator<Item = T> + use<'_, 'm, T> {
+    pub fn all<T: ResourceKind<'m>>(&self) -> impl Iterator<Item = T> + use<'_, 'm, T> {
         self.with_kind(T::KIND).map(T::from)
     }
 
-    pub fn has_any<T: Kind<'m>>(&self) -> bool {
+    pub fn has_any<T: ResourceKind<'m>>(&self) -> bool {
         self.by_kind.contains_key(T::KIND)
     }
 
-    pub fn get<T: Kind<'m>>(&self, name: &'m str, namespace: &'m str) -> Option<T> {
+    pub fn get<T: ResourceKind<'m>>(&self, name: &'m str, namespace: &'m str) -> Option<T> {
         self.find((T::KIND, name, namespace)).map(T::from)
     }
 

@@ -26,7 +26,7 @@ pub use self::labels::Labels;
 pub(crate) use self::labels::{label_value, labels_conflict, parse_labels};
 pub(super) use self::resource::{ISTIO_GATEWAY, is_time_limit, parse_duration, view};
 pub use self::resource::{
-    Id, Kind, Location, Resource, is_same_id, may_be_same_namespace, resources,
+    Id, Location, Resource, ResourceKind, is_same_id, may_be_same_namespace, resources,
 };
 pub use self::scaling::{Autoscaler, Scaling};
 pub use self::service::{Service, ServicePort};

@@ -18,7 +18,7 @@ pub type Id<'m> = (&'m str, &'m str, &'m str);
 pub type Location<'m> = (&'m str, Span);
 
 /// A view of the resources of one kind.
-pub trait Kind<'m>: From<Resource<'m>> {
+pub trait ResourceKind<'m>: From<Resource<'m>> {
     const KIND: &'static str;
 }
 
@@ -47,7 +47,7 @@ macro_rules! view {
             }
         }
 
-        $(impl<'m> $crate::kubernetes::Kind<'m> for $name<'m> {
+        $(impl<'m> $crate::kubernetes::ResourceKind<'m> for $name<'m> {
             const KIND: &'static str = $kind;
         })?
     };
@@ -69,11 +69,11 @@ impl<'m> Resource<'m> {
     }
 
     /// The view of a kind, if the resource is of that kind.
-    pub fn cast<T: Kind<'m>>(self) -> Option<T> {
+    pub fn cast<T: ResourceKind<'m>>(self) -> Option<T> {
         self.is::<T>().then(|| self.into())
     }
 
-    pub fn is<T: Kind<'m>>(self) -> bool {
+    pub fn is<T: ResourceKind<'m>>(self) -> bool {
         self.indexed_kind() == T::KIND
     }
 
@@ -229,7 +229,7 @@ impl<'m> Resource<'m> {
 }
 
 /// The resources of a kind, for a check that has no index.
-pub fn resources<'m, T: Kind<'m>>(manifest: &'m Manifest) -> impl Iterator<Item = T> {
+pub fn resources<'m, T: ResourceKind<'m>>(manifest: &'m Manifest) -> impl Iterator<Item = T> {
     manifest
         .resources
         .iter()

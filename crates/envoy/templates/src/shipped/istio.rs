@@ -56,13 +56,13 @@ fn wasm(store: JsonStore) -> Filter {
 #[template(path = "shipped/istio/plugins.yaml", escape = "none")]
 pub struct Plugins {
     about: &'static str,
-    kind: Kind,
+    kind: PluginResource,
     filter: Module,
     reader: Module,
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum PluginResource {
     WasmPlugin,
     TrafficExtension,
 }
@@ -75,15 +75,15 @@ enum Module {
 }
 
 pub fn wasm_plugins() -> Plugins {
-    Plugins::new(about!("istio-plugin"), Kind::WasmPlugin)
+    Plugins::new(about!("istio-plugin"), PluginResource::WasmPlugin)
 }
 
 pub fn traffic_extensions() -> Plugins {
-    Plugins::new(about!("istio-extension"), Kind::TrafficExtension)
+    Plugins::new(about!("istio-extension"), PluginResource::TrafficExtension)
 }
 
 impl Plugins {
-    const fn new(about: &'static str, kind: Kind) -> Self {
+    const fn new(about: &'static str, kind: PluginResource) -> Self {
         let filter = Module::Filter(MeshPlugin {
             store: MeshStore::Embedded,
             names_hosts: true,
@@ -97,7 +97,7 @@ impl Plugins {
     }
 }
 
-impl Kind {
+impl PluginResource {
     const fn name(self) -> &'static str {
         match self {
             Self::WasmPlugin => "WasmPlugin",

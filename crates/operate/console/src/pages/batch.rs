@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency_records::change::{Change, Signature};
 use idempotency_records::record::Found;
 use idempotency_records::scan::{RECORD_ID_LEN, is_hexadecimal};
@@ -61,7 +61,7 @@ struct Results<'a> {
 struct Reader<'a> {
     console: &'a Console,
     records: Box<dyn Records>,
-    keys: Protection,
+    keys: Encryption,
 }
 
 pub fn to_preview(console: &Console, batch: &Batch) -> Page {

@@ -6,7 +6,7 @@ use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use idempotency::config::Mode;
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency_records::answer::Answer;
 use idempotency_records::change::{Change, Signature, resolved_life};
 use idempotency_records::record::Found;
@@ -39,7 +39,7 @@ enum Action {
 
 struct Resolution {
     answer: Answer,
-    protection: Protection,
+    protection: Encryption,
     /// Whether an earlier resolution is replaced.
     replaces: bool,
 }

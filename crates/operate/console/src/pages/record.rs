@@ -5,7 +5,7 @@ use std::rc::Rc;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::Response;
-use idempotency::config::{Config, ProtectConfig, Rule};
+use idempotency::config::{Config, EncryptionConfig, Rule};
 use idempotency::http::grpc::Code;
 use idempotency_records::change::Change;
 use idempotency_records::record::{Found, State};
@@ -231,6 +231,6 @@ fn status(state: &State) -> Option<String> {
     })
 }
 
-fn encryption_settings(config: &Result<Config, String>) -> Option<&ProtectConfig> {
+fn encryption_settings(config: &Result<Config, String>) -> Option<&EncryptionConfig> {
     config.as_ref().ok()?.protect.as_ref()
 }

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect};
 use idempotency_records::blind_spot::BlindSpot;
 use idempotency_records::scan::RECORD_ID_LEN;
-use idempotency_records::store::Kind;
+use idempotency_records::store::StoreKind;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::lists::{Choices, Params, Status};
@@ -19,7 +19,7 @@ use crate::survey::{Findings, Paging, Query, SearchArea, Shortlist, Visit};
 #[template(path = "search.html")]
 struct Search<'a> {
     text: &'a str,
-    kind: Kind,
+    kind: StoreKind,
     survey: Status,
     findings: Findings,
     decisions: Vec<Decision>,

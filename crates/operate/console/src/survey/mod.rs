@@ -17,7 +17,7 @@ use idempotency::config::Config;
 use idempotency_records::Error;
 use idempotency_records::record::Found;
 use idempotency_records::scan::RECORD_ID_LEN;
-use idempotency_records::store::{Kind, Store};
+use idempotency_records::store::{Store, StoreKind};
 
 pub use self::paging::Paging;
 pub use self::query::Query;
@@ -153,7 +153,7 @@ impl Surveys {
         }
 
         // Only Redis needs hints: a database has an index of the records that the overview lists.
-        let is_slow = self.shared.store.kind() == Kind::Redis;
+        let is_slow = self.shared.store.kind() == StoreKind::Redis;
         let hints = match &query {
             Some(query) if is_slow => likely_keys(&kept, query, &self.shared.key_prefix),
             _ => Vec::new(),

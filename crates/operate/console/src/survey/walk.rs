@@ -6,14 +6,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use idempotency::config::Config;
-use idempotency::record::encryption::Protection;
+use idempotency::record::encryption::Encryption;
 use idempotency_records::clock;
 use idempotency_records::pace::{Pace, Priority};
 use idempotency_records::record::Found;
 use idempotency_records::ring::Ring;
 use idempotency_records::scan::{Completed, Outline, RECORD_ID_LEN, Scan, Selection};
 use idempotency_records::search::Search;
-use idempotency_records::store::{Kind, Records, Store};
+use idempotency_records::store::{Records, Store, StoreKind};
 use idempotency_records::{Error, seal};
 
 use super::PAGE_WAIT;
@@ -41,7 +41,7 @@ pub struct Survey {
     /// `None` for the overview.
     pub query: Option<Query>,
     /// The keys that decrypt labels.
-    keys: Protection,
+    keys: Encryption,
     findings: Mutex<Findings>,
     /// Signals that a page has asked, or that the survey has ended.
     changed: Condvar,
@@ -264,7 +264,7 @@ impl Survey {
     fn scan_for(&self, shared: &Shared, query: &Query) -> Result<(), Error> {
         // A record ID gets a pass of its own, which is several times as quick: the store compares
         // the keys, and few records are read.
-        let is_redis = shared.store.kind() == Kind::Redis;
+        let is_redis = shared.store.kind() == StoreKind::Redis;
         let record_id = if is_redis {
             query.likely_record_id()
         } else {

@@ -6,7 +6,7 @@ use idempotency::config::RecordFormat;
 
 use super::{fetch, skim};
 use crate::Error;
-use crate::kind::Kind;
+use crate::kind::StoreKind;
 use crate::record::Found;
 use crate::scan::{Completed, RECORD_ID_LEN, Read, Scan, is_hexadecimal};
 use crate::session::{Node, describe};
@@ -98,8 +98,8 @@ impl Scan for KeyScan {
         self.node.name()
     }
 
-    fn kind(&self) -> Kind {
-        Kind::Redis
+    fn kind(&self) -> StoreKind {
+        StoreKind::Redis
     }
 
     fn is_done(&self) -> bool {

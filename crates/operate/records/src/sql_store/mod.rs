@@ -15,7 +15,7 @@ use self::scan::RowScan;
 use crate::answer::Answer;
 use crate::change::{Applied, Change, Completion, Rejection, Signature, resolved_life};
 use crate::connection::{Load, Records};
-use crate::kind::Kind;
+use crate::kind::StoreKind;
 use crate::mark::with_mark;
 use crate::record::{Found, State};
 use crate::scan::{Scan, Selection};
@@ -27,12 +27,12 @@ const MAX_TEXT_BYTES: usize = u16::MAX as usize;
 
 pub struct Database {
     backend: Box<dyn Backend>,
-    kind: Kind,
+    kind: StoreKind,
     name: String,
 }
 
 impl Database {
-    pub fn open(location: &Location, kind: Kind, timeout: Duration) -> Result<Self, Error> {
+    pub fn open(location: &Location, kind: StoreKind, timeout: Duration) -> Result<Self, Error> {
         Ok(Self {
             backend: location.connect(timeout).map_err(unavailable)?,
             kind,

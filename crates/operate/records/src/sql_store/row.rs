@@ -9,14 +9,14 @@ use idempotency::record::{Provenance, RecordState};
 use idempotency::request::fingerprint::FINGERPRINT_VERSION;
 use idempotency::request::key::hex;
 
-use crate::kind::Kind;
+use crate::kind::StoreKind;
 use crate::labels::Labels;
 use crate::record::{FORMAT, Found, Obstacle, Resolved, State};
 
 /// Turns a row into the record that operators see, or returns `None` if it has expired. Leases and
 /// expiry go by the store's clock, and moments and ages by the time of day.
 pub fn interpret(
-    store: Kind,
+    store: StoreKind,
     name: String,
     head: &[u8],
     expires: Timestamp,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use idempotency_sql_store::{Key, Listed, Page};
 
 use super::{Database, row, unavailable};
-use crate::kind::Kind;
+use crate::kind::StoreKind;
 use crate::scan::{Completed, RECORD_ID_LEN, Read, Scan, Selection};
 use crate::{Error, clock};
 
@@ -88,7 +88,7 @@ impl Scan for RowScan {
         &self.database.name
     }
 
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> StoreKind {
         self.database.kind
     }
 

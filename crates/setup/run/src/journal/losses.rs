@@ -6,7 +6,7 @@
 //! restart must not take a gateway down.
 
 use idempotency::config::Config;
-use idempotency_check::change::{Change, Kind};
+use idempotency_check::change::{Change, ChangeKind};
 use serde_json::Value;
 
 use super::config_history::{ConfigHistory, HistoryEntry, Service};
@@ -117,11 +117,13 @@ fn losses(old: &Config, new: &Config, is_own: bool) -> Vec<Loss> {
     let mut losses = Vec::new();
     for change in change::changes(old, new) {
         let rule = change.rule.and_then(|index| new.rules.get(index));
-        let is_loss = if change.kind == Kind::Namespace {
+        let is_loss = if change.kind == ChangeKind::Namespace {
             is_own
         } else {
-            matches!(change.kind, Kind::Scope | Kind::Key | Kind::HashKey)
-                && rule.is_none_or(|rule| has_namespace(&rule.namespace))
+            matches!(
+                change.kind,
+                ChangeKind::Scope | ChangeKind::Key | ChangeKind::HashKey
+            ) && rule.is_none_or(|rule| has_namespace(&rule.namespace))
         };
         if !is_loss || !change.is_certain {
             continue;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use envoy_yaml::Span;
 use idempotency::config::Config;
-use idempotency_check::change::Kind;
+use idempotency_check::change::ChangeKind;
 use idempotency_check::change::against::finding_code;
 use idempotency_check::{Finding, Severity};
 use idempotency_records::session::{self, Session};
@@ -113,7 +113,7 @@ pub fn changed_scopes(store: &Store, service: &Service, json: &str) -> Result<Ve
     } else {
         unaccepted(&Note::read(store, &new)?.0, service, &new, None)
     };
-    losses.retain(|loss| loss.change.kind == Kind::Scope);
+    losses.retain(|loss| loss.change.kind == ChangeKind::Scope);
     Ok(to_findings(&losses, service))
 }
 

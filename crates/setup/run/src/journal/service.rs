@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use idempotency::config::Config;
-use idempotency_check::change::Kind;
+use idempotency_check::change::ChangeKind;
 use idempotency_records::time::millis;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -134,7 +134,7 @@ fn is_of_another_service(
         let changes = change::changes(&other.config, &current.config);
         let covers_same_requests = changes
             .iter()
-            .any(|change| matches!(change.kind, Kind::Namespace | Kind::Unknown));
+            .any(|change| matches!(change.kind, ChangeKind::Namespace | ChangeKind::Unknown));
         if !covers_same_requests || other.key_prefix != current.key_prefix {
             return true;
         }

@@ -10,7 +10,7 @@ use idempotency::config::Config;
 use super::{OwnEnvoy, arguments};
 use crate::error::Error;
 use crate::reload::{Counters, PrivateFolder, Update, Versions};
-use crate::split::{BOOTSTRAP, Change, Kind, Part, Split, Swap};
+use crate::split::{BOOTSTRAP, Change, Part, PartKind, Split, Swap};
 use crate::stop_limit::stop_limit;
 
 /// For the filters in front of ours, which may hold a request after Envoy has chosen its route.
@@ -125,7 +125,7 @@ impl<'a> PrivateCopy<'a> {
 
         // A rollback may have left routes in a table of which the split knows no change.
         let mut parts = next.parts.clone();
-        parts.retain(|part| part.kind == Kind::ExecutionRoutes);
+        parts.retain(|part| part.kind == PartKind::ExecutionRoutes);
         Some(Swap { parts, next })
     }
 

@@ -11,7 +11,7 @@ use envoy_admin::Admin;
 
 use super::counters::Counters;
 use super::folder::PrivateFolder;
-use crate::split::Kind as Content;
+use crate::split::PartKind as Content;
 use crate::supervisor::{Interruption, Kind, Supervisor};
 
 /// Twice the time after which Envoy, by default, stops waiting for a cluster's hosts.

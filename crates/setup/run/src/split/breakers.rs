@@ -7,13 +7,13 @@ use envoy_yaml::PROTECT_NOTES;
 use serde_json::{Value, json};
 
 use super::json;
-use super::part::{Kind, Part};
+use super::part::{Part, PartKind};
 
 const BREAKERS: &str = "circuit_breakers";
 
 /// `fixed` and `parts` are the rest of the output, which must have all routes.
 pub fn reserve(clusters: &mut [Value], fixed: &Value, parts: &[Part]) {
-    let mut tables = parts.iter().filter(|part| part.kind == Kind::Routes);
+    let mut tables = parts.iter().filter(|part| part.kind == PartKind::Routes);
     let is_high = |value: &Value| {
         let priority = json::at(value, &["route", "priority"]);
         priority.is_some_and(|priority| priority != "DEFAULT")

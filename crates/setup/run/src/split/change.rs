@@ -9,7 +9,7 @@ use idempotency_check::change::{self, Deployment, Version};
 use serde_json::{Value, json};
 
 use super::cut::{Cut, NOTES_PATH, is_execution_listener, is_the_filter};
-use super::part::{Kind, Part};
+use super::part::{Part, PartKind};
 use super::{Split, Swap, breakers, earlier_routes, json, off};
 
 const OTHER_STORE: &str = "the store has changed";
@@ -37,19 +37,21 @@ pub fn plan(running: &Split, new: Cut) -> Result<Swap, String> {
     let changes = change::compare(before, after);
     let covers_less = changes
         .iter()
-        .any(|change| change.kind == change::Kind::Coverage);
+        .any(|change| change.kind == change::PartKind::Coverage);
     check_steps_between(old, &new, covers_less)?;
 
     // The listeners are equal and name each file, so the parts come in pairs.
     let mut parts = Vec::new();
     for (part, fresh) in running.parts.iter().zip(&new.parts) {
         let value = match part.kind {
-            Kind::Clusters => {
+            PartKind::Clusters => {
                 let earlier = part.value.as_array().into_iter().flatten();
                 earlier.chain(added.values()).cloned().collect()
             }
-            Kind::ExecutionRoutes => earlier_routes::keep(&part.value, &fresh.value, &new.parts)?,
-            Kind::Filter | Kind::Routes => fresh.value.clone(),
+            PartKind::ExecutionRoutes => {
+                earlier_routes::keep(&part.value, &fresh.value, &new.parts)?
+            }
+            PartKind::Filter | PartKind::Routes => fresh.value.clone(),
         };
         parts.push(Part {
             value,
@@ -74,7 +76,7 @@ fn steps(old: &[Part], new: &[Part]) -> Vec<Part> {
     let mut steps = Vec::new();
 
     for (old, new) in old.iter().zip(new).filter(|(old, new)| old != new) {
-        if new.kind == Kind::Filter && !is_the_filter(new) {
+        if new.kind == PartKind::Filter && !is_the_filter(new) {
             // A helper behind the filter removes what one in front adds, so it must be first.
             widened.splice(..0, skipping_less(old, new));
         }
@@ -82,7 +84,7 @@ fn steps(old: &[Part], new: &[Part]) -> Vec<Part> {
     }
 
     steps.sort_by_key(|part| (part.kind, !is_the_filter(part)));
-    let first_filter = steps.partition_point(|part| part.kind < Kind::Filter);
+    let first_filter = steps.partition_point(|part| part.kind < PartKind::Filter);
     steps.splice(first_filter..first_filter, widened);
     steps
 }
@@ -226,7 +228,10 @@ fn check_steps_between(old: &Cut, new: &Cut, covers_less: bool) -> Result<(), St
 
 /// The clients' route tables, without our marks and notes.
 fn users_tables(cut: &Cut) -> Vec<Value> {
-    let parts = cut.parts.iter().filter(|part| part.kind == Kind::Routes);
+    let parts = cut
+        .parts
+        .iter()
+        .filter(|part| part.kind == PartKind::Routes);
     let mut tables: Vec<Value> = parts.map(|part| part.value.clone()).collect();
 
     for table in &mut tables {

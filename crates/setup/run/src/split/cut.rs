@@ -12,7 +12,7 @@ use envoy_yaml::{Node, PROTECT_NOTES};
 use idempotency::config::{self, Config};
 use serde_json::{Value, json};
 
-use super::part::{Kind, Part};
+use super::part::{Part, PartKind};
 use super::{breakers, json, obstacles};
 
 /// The name of the filter, with which those of its helpers begin.
@@ -118,7 +118,7 @@ impl Cut {
 
     pub fn has_execution_listener(&self) -> bool {
         let mut parts = self.parts.iter();
-        parts.any(|part| part.kind == Kind::ExecutionRoutes)
+        parts.any(|part| part.kind == PartKind::ExecutionRoutes)
     }
 
     pub fn clusters_by_name(&self) -> BTreeMap<String, Value> {
@@ -253,9 +253,9 @@ impl Cutter<'_> {
 
         let kind = if is_execution {
             move_idle_timeout(manager, &mut table);
-            Kind::ExecutionRoutes
+            PartKind::ExecutionRoutes
         } else {
-            Kind::Routes
+            PartKind::Routes
         };
         let part = Part::routes(kind, number, json::text(manager, "stat_prefix"), table);
 
@@ -271,7 +271,7 @@ impl Cutter<'_> {
 
 /// Whether the part is the idempotency filter itself, and none of its helpers.
 pub fn is_the_filter(part: &Part) -> bool {
-    part.kind == Kind::Filter && name_of(part) == OURS
+    part.kind == PartKind::Filter && name_of(part) == OURS
 }
 
 pub fn is_execution_listener(listener: &Value) -> bool {
@@ -290,7 +290,7 @@ pub fn is_pinned(table: &Value) -> bool {
 fn pins_detached_routes(parts: &[Part]) -> bool {
     let mut tables = parts
         .iter()
-        .filter(|part| part.kind == Kind::ExecutionRoutes)
+        .filter(|part| part.kind == PartKind::ExecutionRoutes)
         .peekable();
     tables.peek().is_some() && tables.all(|table| is_pinned(&table.value))
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::cut::{is_pinned, note};
 use super::json;
-use super::part::{Kind, Part};
+use super::part::{Part, PartKind};
 
 const HOSTS: &str = "virtual_hosts";
 const ROUTES: &str = "routes";
@@ -104,7 +104,7 @@ fn add_routes(host: &mut Value, earlier: &[&Value], pauses: &[&Value]) {
 fn pause_routes(parts: &[Part]) -> Vec<&Value> {
     parts
         .iter()
-        .filter(|part| part.kind == Kind::ExecutionRoutes)
+        .filter(|part| part.kind == PartKind::ExecutionRoutes)
         .flat_map(|part| json::items(&part.value, HOSTS))
         .flat_map(|host| json::items(host, ROUTES))
         .filter(|route| is_pause(route))

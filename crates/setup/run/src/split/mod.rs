@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use self::cut::Cut;
-pub use self::part::{Kind, Part};
+pub use self::part::{Part, PartKind};
 
 /// The name of the file for [`Split::bootstrap`]. Envoy chooses its parser by the extension.
 pub const BOOTSTRAP: &str = "envoy.json";
@@ -105,7 +105,7 @@ impl Split {
         let mut parts = Vec::new();
 
         for (part, latest) in next.parts.iter_mut().zip(&self.latest.parts) {
-            if part.kind == Kind::ExecutionRoutes && part != latest {
+            if part.kind == PartKind::ExecutionRoutes && part != latest {
                 part.clone_from(latest);
                 parts.push(latest.clone());
             }

@@ -15,7 +15,7 @@ const SETTINGS_PATH: [&str; 2] = ["configuration", "value"];
 
 /// In the order in which a reload swaps them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum PartKind {
     Clusters,
     Filter,
     ExecutionRoutes,
@@ -25,7 +25,7 @@ pub enum Kind {
 /// It has no `Debug`, because a route or a cluster can hold a secret.
 #[derive(Clone, PartialEq)]
 pub struct Part {
-    pub kind: Kind,
+    pub kind: PartKind,
     pub file: String,
     /// What the names of its counters begin with, with the final dot.
     pub stats: String,
@@ -36,7 +36,7 @@ pub struct Part {
 impl Part {
     pub(super) fn clusters() -> Self {
         Self {
-            kind: Kind::Clusters,
+            kind: PartKind::Clusters,
             file: ADDED_CLUSTERS.to_owned(),
             stats: "cluster_manager.cds.".to_owned(),
             value: json!([]),
@@ -45,14 +45,14 @@ impl Part {
 
     pub(super) fn filter(number: usize, name: &str, typed_config: &Value) -> Self {
         Self {
-            kind: Kind::Filter,
+            kind: PartKind::Filter,
             file: format!("filter-{number}.json"),
             stats: format!("extension_config_discovery.http_filter.{name}."),
             value: json!({ "name": name, "typed_config": typed_config }),
         }
     }
 
-    pub(super) fn routes(kind: Kind, number: usize, stat_prefix: &str, table: Value) -> Self {
+    pub(super) fn routes(kind: PartKind, number: usize, stat_prefix: &str, table: Value) -> Self {
         let scope = format!("http.{stat_prefix}.rds.{}", json::text(&table, "name"));
 
         Self {
@@ -66,9 +66,9 @@ impl Part {
     /// The text of the file. Each `version` must be used once.
     pub fn content(&self, version: usize) -> String {
         let type_name = match self.kind {
-            Kind::Clusters => "cluster.v3.Cluster",
-            Kind::Filter => "core.v3.TypedExtensionConfig",
-            Kind::ExecutionRoutes | Kind::Routes => "route.v3.RouteConfiguration",
+            PartKind::Clusters => "cluster.v3.Cluster",
+            PartKind::Filter => "core.v3.TypedExtensionConfig",
+            PartKind::ExecutionRoutes | PartKind::Routes => "route.v3.RouteConfiguration",
         };
 
         let mut response = json!({ "resources": self.value });

@@ -9,7 +9,7 @@ use testkit::{RedisServer, Webdis};
 use super::trial::{self, Race};
 use crate::envoy::{Around, Proxy, Variant, embedded, on_redis, plugin};
 use crate::load::Subject;
-use crate::peer::{self, Kind, Peer, Running, Setup};
+use crate::peer::{self, Peer, Placement, Running, Setup};
 use crate::{Bench, Fallible};
 
 const LUA_LACKS: &str = "no fingerprint, no owner, one time to live, the body only and as text; needs Webdis beside Envoy";
@@ -17,7 +17,7 @@ const LUA_LACKS: &str = "no fingerprint, no owner, one time to live, the body on
 /// A way to protect a service, which has shown that it replays.
 pub struct Entrant {
     pub subject: Subject,
-    pub kind: Kind,
+    pub kind: Placement,
     pub lacks: &'static str,
     pub race: Race,
     /// `None` if the records are in its own memory.
@@ -50,11 +50,15 @@ impl Field {
         let wasm = Variant::first("wasm-redis", plugin(compact, json!({})));
         let wasm_embedded = Variant::first("wasm-embedded", plugin(embedded(), json!({})));
         let filters = [
-            (wasm.native("native-redis"), Kind::Native, true),
-            (wasm, Kind::Wasm, true),
-            (wasm_embedded.native("native-embedded"), Kind::Native, false),
-            (wasm_embedded, Kind::Wasm, false),
-            (peer::lua(), Kind::Proxy, true),
+            (wasm.native("native-redis"), Placement::Native, true),
+            (wasm, Placement::Wasm, true),
+            (
+                wasm_embedded.native("native-embedded"),
+                Placement::Native,
+                false,
+            ),
+            (wasm_embedded, Placement::Wasm, false),
+            (peer::lua(), Placement::Proxy, true),
         ];
 
         let mut variants = vec![Variant::plain()];
@@ -67,7 +71,7 @@ impl Field {
         self.baselines.push(envoy.subject(&Variant::plain()));
 
         for (variant, kind, has_redis) in filters {
-            let (mut subject, is_lua) = (envoy.subject(&variant), kind == Kind::Proxy);
+            let (mut subject, is_lua) = (envoy.subject(&variant), kind == Placement::Proxy);
             subject.processes.extend(is_lua.then(|| webdis.pid()));
             subject
                 .servers
@@ -125,7 +129,7 @@ impl Field {
         subject
             .servers
             .extend(peer.has_redis.then(|| ("Redis", redis.pid())));
-        let envoy = (peer.kind == Kind::Proxy).then(|| put_behind_envoy(&mut subject, &redis));
+        let envoy = (peer.kind == Placement::Proxy).then(|| put_behind_envoy(&mut subject, &redis));
 
         self.baselines.extend(running.bare.clone());
         self.entrants.push(Entrant {

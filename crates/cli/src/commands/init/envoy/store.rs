@@ -29,7 +29,7 @@ pub struct Demand {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum StoreChoice {
     Embedded,
     Redis,
     Sql(ServerKind),
@@ -46,7 +46,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
     preamble.envoy.extend(access(args)?);
 
     // Envoy can neither speak to an SQL server nor ask Sentinels.
-    if matches!(kind, Kind::Sql(_)) || options.sentinel.is_some() {
+    if matches!(kind, StoreChoice::Sql(_)) || options.sentinel.is_some() {
         preamble.envoy.push(RunSetting::new(
             "store_service",
             json!(unused_address(
@@ -60,7 +60,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
     }
 
     if let Some(limit) = &options.store_limit {
-        if !matches!(kind, Kind::Sql(_)) {
+        if !matches!(kind, StoreChoice::Sql(_)) {
             return Err(Failure::usage(
                 "--store-limit: with --envoy, this option is only for PostgreSQL, not for Redis or the embedded store. \
                  Leave it out, and pass --rate with the number of new keys per second that you expect",
@@ -79,11 +79,11 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
     }
 
     match kind {
-        Kind::Embedded => preamble.memory = Some(memory(demand)?),
-        Kind::Redis => preamble.quotas = Some(quotas(demand)?),
+        StoreChoice::Embedded => preamble.memory = Some(memory(demand)?),
+        StoreChoice::Redis => preamble.quotas = Some(quotas(demand)?),
         // People monitor their disks, but not a counter inside the filter.
-        Kind::Sql(ServerKind::Postgres) if args.has_unlimited_database() => {}
-        Kind::Sql(ServerKind::Postgres) => preamble.envoy.push(RunSetting::new(
+        StoreChoice::Sql(ServerKind::Postgres) if args.has_unlimited_database() => {}
+        StoreChoice::Sql(ServerKind::Postgres) => preamble.envoy.push(RunSetting::new(
             "store_limit",
             json!(format!("{}MiB", quotas(demand)?.database_mebibytes())),
             "When the store reaches this size, requests with new keys get 503. The size is calculated for one Envoy.\n\
@@ -94,7 +94,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
 }
 
 /// The setting `store`. No error repeats the address, because it may have a password.
-fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
+fn address(options: &StoreOptions) -> Result<(StoreChoice, RunSetting), Failure> {
     let urls = match (&options.store, options.redis.as_slice()) {
         (None, []) => {
             return Err(Failure::usage(format!(
@@ -109,7 +109,10 @@ fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
         (Some(word), []) if word == EMBEDDED => {
             let about = "Use the embedded store only for a trial. It keeps the records in the memory of one Envoy,\n\
                          so a retry runs again after a restart, or if it reaches another Envoy.";
-            return Ok((Kind::Embedded, RunSetting::new("store", json!(word), about)));
+            return Ok((
+                StoreChoice::Embedded,
+                RunSetting::new("store", json!(word), about),
+            ));
         }
         (Some(file), []) if !file.contains("://") => {
             return Err(Failure::usage(format!(
@@ -121,7 +124,7 @@ fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
     };
 
     let server = urls.iter().find_map(|url| ServerKind::from_url(url));
-    let kind = server.map_or(Kind::Redis, Kind::Sql);
+    let kind = server.map_or(StoreChoice::Redis, StoreChoice::Sql);
     let value = match urls.as_slice() {
         [url] => json!(url),
         several => json!(several),

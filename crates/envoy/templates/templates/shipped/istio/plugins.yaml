@@ -20,7 +20,7 @@ spec:
   # headers of a corsPolicy.
   phase: {{ kind.default_phase() }}
   priority: 0
-  {%- if let Kind::TrafficExtension = kind %}
+  {%- if let PluginResource::TrafficExtension = kind %}
   wasm:
     {{ filter|indent(4) }}
   {%- else %}
@@ -37,7 +37,7 @@ spec:
   phase: {{ kind.default_phase() }}
   # The higher priority comes first. No plugin between the two may change the body.
   priority: 1
-  {%- if let Kind::TrafficExtension = kind %}
+  {%- if let PluginResource::TrafficExtension = kind %}
   wasm:
     {{ reader|indent(4) }}
   {%- else %}

@@ -3,7 +3,7 @@
 use envoy_model::envoy::{FilterPosition, Levels, Route};
 use idempotency::config::Rule;
 
-use super::{Kind, rule};
+use super::{ChangeKind, rule};
 
 /// What a route does in place of leaving the choice to the rules' `match`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,12 @@ pub fn choice<'m>(position: FilterPosition<'_>, levels: &Levels<'m>) -> Option<C
 
 /// Whether `new` may find the records of `old`.
 pub fn keeps_records(old: &Rule, new: &Rule) -> bool {
-    let loses_records = |kind: Kind| matches!(kind, Kind::Scope | Kind::Namespace | Kind::Key);
+    let loses_records = |kind: ChangeKind| {
+        matches!(
+            kind,
+            ChangeKind::Scope | ChangeKind::Namespace | ChangeKind::Key
+        )
+    };
 
     !rule::compare(old, Some(new))
         .iter()

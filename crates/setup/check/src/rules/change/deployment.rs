@@ -13,7 +13,7 @@ use envoy_yaml::{Filter, Host, Manifest, Node, filter_name, namespace};
 use idempotency::config::Config;
 use idempotency_redis_client::RedisUrl;
 
-use super::{Change, Kind, Version};
+use super::{Change, ChangeKind, Version};
 use crate::run_store::RunStoreChange;
 
 /// The SQL servers of the store service. The linter has no driver to ask, so `sql_servers.rs` in
@@ -40,15 +40,15 @@ pub struct Deployment {
     pub(super) plugin: Option<Plugin>,
     /// The Redis behind the store service, or behind the link: the cluster and internal listener by
     /// which the Wasm module reaches Redis.
-    pub(super) redis: Option<Server>,
+    pub(super) redis_for_envoy: Option<Server>,
     /// The Redis that `protect` has noted for the commands on records.
-    pub(super) noted_redis: Option<Server>,
+    pub(super) redis_for_commands: Option<Server>,
     /// The SQL database behind the store service.
     pub(super) database: Option<SqlDatabase>,
     /// The addresses at which Envoy calls a store service, apart from the one on which the folder's
     /// own `serve-store` listens. `None` without a store service, or without the notes of
     /// `protect`.
-    pub(super) other_services: Option<BTreeSet<String>>,
+    pub(super) remote_store_services: Option<BTreeSet<String>>,
     /// How the store of `idempotency run` differs from that of the old version. Only the new
     /// version has it.
     pub(super) run_store: Option<RunStoreChange>,
@@ -129,16 +129,17 @@ impl Deployment {
         if let Some(redis) = config.redis() {
             deployment.endpoints = endpoints(manifest, &redis.cluster);
             if redis.service.is_some() {
-                (deployment.redis, deployment.database) =
+                (deployment.redis_for_envoy, deployment.database) =
                     store_behind_service(manifest, &redis.cluster);
             } else {
-                deployment.redis = redis_behind_link(manifest, &redis.cluster);
+                deployment.redis_for_envoy = redis_behind_link(manifest, &redis.cluster);
             }
 
             let link = cluster_behind_link(manifest, &redis.cluster);
-            deployment.noted_redis = link.and_then(noted_settings).and_then(noted_redis);
+            deployment.redis_for_commands =
+                link.and_then(noted_settings).and_then(redis_for_commands);
             deployment.link_options = link.map(link_options);
-            deployment.other_services = other_services(manifest, &redis.cluster);
+            deployment.remote_store_services = remote_store_services(manifest, &redis.cluster);
         }
 
         deployment
@@ -207,7 +208,7 @@ impl Deployment {
         };
 
         Some(Change::possible(
-            Kind::Route,
+            ChangeKind::Route,
             "route_metadata",
             format!("{what}, so retries of earlier requests may run again"),
             "make sure that these requests still get an enforced rule, with the same scope, \
@@ -352,10 +353,10 @@ fn store_behind_service(
     };
 
     let mut urls = settings.list("store").iter().filter_map(Node::text);
-    (noted_redis(settings), urls.find_map(sql_database))
+    (redis_for_commands(settings), urls.find_map(sql_database))
 }
 
-fn other_services(manifest: &Manifest, cluster: &str) -> Option<BTreeSet<String>> {
+fn remote_store_services(manifest: &Manifest, cluster: &str) -> Option<BTreeSet<String>> {
     let cluster = Cluster::named(manifest, cluster)?;
     let own_service = noted_settings(cluster)?.text_field("store_service")?;
 
@@ -368,7 +369,7 @@ fn noted_settings(cluster: Cluster<'_>) -> Option<&Node> {
     cluster.protect_notes()?.get("settings")
 }
 
-fn noted_redis(settings: &Node) -> Option<Server> {
+fn redis_for_commands(settings: &Node) -> Option<Server> {
     let urls = settings.list("store").iter().filter_map(Node::text);
 
     Server::from_urls(urls, settings.text_field("sentinel"))

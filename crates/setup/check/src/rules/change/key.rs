@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use idempotency::config::{KeyFormat, KeyPart, KeySource, KeySyntax, MissingKey, Rule};
 use idempotency::request::key_sources::places;
 
-use super::{Change, Kind, advice_to_keep, describe_life, downtime_advice, store_key_message};
+use super::{
+    Change, ChangeKind, advice_to_keep, describe_life, downtime_advice, store_key_message,
+};
 
 /// The headers with which the filter ignores the sources in the body.
 const EVENT_HEADERS: [&str; 2] = ["ce-id", "x-amz-sns-message-id"];
@@ -44,7 +46,7 @@ pub fn replacement(old: &Rule, new: &Rule) -> Option<Change> {
         "key.from"
     };
     let message = store_key_message(old, new, "key", result);
-    Some(Change::certain(Kind::Key, setting, message, advice))
+    Some(Change::certain(ChangeKind::Key, setting, message, advice))
 }
 
 /// Returns a change if `new` has the sources of `old`, but may find a second key in a retry.
@@ -72,7 +74,7 @@ pub fn second_key(old: &Rule, new: &Rule) -> Option<Change> {
     };
 
     Some(Change::possible(
-        Kind::Limit,
+        ChangeKind::Limit,
         setting,
         format!(
             "rule {}: {cause}, so retries of earlier requests that have different keys in two \

@@ -2,7 +2,7 @@
 
 use idempotency::config::{KeyFormat, Rule, shown};
 
-use super::{Change, Kind};
+use super::{Change, ChangeKind};
 
 pub fn compare(old: &Rule, new: &Rule) -> Option<Change> {
     if old.key.format != KeyFormat::Uuid7 {
@@ -47,5 +47,5 @@ fn admits_old_keys(old: &Rule, setting: &'static str, cause: &str, advice: Strin
          is gone can run again instead of getting 424",
         old.name
     );
-    Change::possible(Kind::Policy, setting, message, advice)
+    Change::possible(ChangeKind::Policy, setting, message, advice)
 }

@@ -4,10 +4,10 @@
 pub mod against;
 mod choice;
 mod deployment;
+mod encryption;
 mod key;
 mod key_age;
 mod listener;
-mod protect;
 mod release;
 mod route_choices;
 mod route_moves;
@@ -31,7 +31,7 @@ pub struct Version<'a> {
 
 /// What has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ChangeKind {
     Store,
     /// New records are in a format that needs more permissions in Redis.
     Format,
@@ -55,7 +55,7 @@ pub enum Kind {
 /// A change by which retries of earlier requests fare worse.
 #[derive(Debug)]
 pub struct Change {
-    pub kind: Kind,
+    pub kind: ChangeKind,
     /// `false` if it depends on something that the configurations don't show.
     pub is_certain: bool,
     /// The index of the new rule that has `setting`.
@@ -72,7 +72,7 @@ pub struct Change {
 
 impl Change {
     fn certain(
-        kind: Kind,
+        kind: ChangeKind,
         setting: &'static str,
         message: impl Into<String>,
         advice: impl Into<String>,
@@ -90,7 +90,7 @@ impl Change {
     }
 
     fn possible(
-        kind: Kind,
+        kind: ChangeKind,
         setting: &'static str,
         message: impl Into<String>,
         advice: impl Into<String>,
@@ -112,7 +112,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
 
     let life = describe_life(longest);
     let mut changes = store::compare(old, new, &life);
-    changes.extend(protect::compare(old, new, &life));
+    changes.extend(encryption::compare(old, new, &life));
     changes.extend(succession::compare(old, new));
 
     changes
@@ -121,7 +121,9 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
 /// Whether two versions may keep their records in different places, in any mode of their rules.
 pub fn has_other_store(old: Version<'_>, new: Version<'_>) -> bool {
     let changes = store::compare(old, new, "");
-    changes.iter().any(|change| change.kind == Kind::Store)
+    changes
+        .iter()
+        .any(|change| change.kind == ChangeKind::Store)
 }
 
 /// How long the records of a configuration live.

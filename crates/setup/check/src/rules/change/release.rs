@@ -4,7 +4,7 @@ use idempotency::config::{OnFailure, Rule, StatusMeaning, StatusRules};
 use idempotency::response::outcome::is_doubted;
 use idempotency::response::verdict::is_sent_elsewhere;
 
-use super::{Change, Kind};
+use super::{Change, ChangeKind};
 
 /// A whole class can begin to release, and nobody reads a hundred numbers.
 const MAX_NAMED_STATUSES: usize = 12;
@@ -38,7 +38,7 @@ fn lost_doubt(old: &Rule, new: &Rule) -> Option<Change> {
 
     is_lost.then(|| {
         Change::possible(
-            Kind::Policy,
+            ChangeKind::Policy,
             "release_statuses",
             format!(
                 "rule {}: the new release_statuses also releases the key after a slow 503 or 408, \
@@ -88,7 +88,7 @@ fn status_change(
     }
 
     Some(Change::possible(
-        Kind::Policy,
+        ChangeKind::Policy,
         setting,
         format!(
             "rule {}: these statuses now release the key, so a retry after them runs again: {}",
@@ -121,7 +121,7 @@ fn policy_changes(old: &Rule, new: &Rule) -> Vec<Change> {
         }
 
         changes.push(Change::possible(
-            Kind::Policy,
+            ChangeKind::Policy,
             setting,
             format!(
                 "rule {}: with the new {setting}: release, a retry after {outcome} runs again \

@@ -9,7 +9,7 @@ use idempotency::config::{
 };
 
 use super::{
-    Change, Kind, advice_to_keep, describe_life, downtime_advice, key, key_age, release,
+    Change, ChangeKind, advice_to_keep, describe_life, downtime_advice, key, key_age, release,
     store_key_message,
 };
 use crate::rules::retry::describe_retry;
@@ -21,7 +21,7 @@ const UUID_LENGTH: usize = 36;
 pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
     let Some(new) = new.filter(|new| new.mode == Mode::Enforce) else {
         return vec![Change::certain(
-            Kind::Coverage,
+            ChangeKind::Coverage,
             if new.is_some() { "mode" } else { "rules" },
             format!(
                 "rule {}: it is no longer enforced for some or all of its requests, so their retries can run again",
@@ -52,7 +52,7 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
 
     if old.execute_timeout().is_some() && new.execute_timeout().is_none() {
         changes.push(Change::possible(
-            Kind::Policy,
+            ChangeKind::Policy,
             "execution",
             format!(
                 "rule {}: its requests now run inline, so {}",
@@ -65,7 +65,7 @@ pub fn compare(old: &Rule, new: Option<&Rule>) -> Vec<Change> {
 
     if (old.on_abandoned, new.on_abandoned) == (OnAbandoned::Retain, OnAbandoned::Takeover) {
         changes.push(Change::possible(
-            Kind::Policy,
+            ChangeKind::Policy,
             "on_abandoned",
             format!(
                 "rule {}: with the new on_abandoned: takeover, the retry of an abandoned request \
@@ -92,7 +92,7 @@ fn mark_change(old: &Rule, new: &Rule) -> Option<Change> {
     };
 
     Some(Change::possible(
-        Kind::Policy,
+        ChangeKind::Policy,
         "mark_keys",
         format!(
             "rule {}: it marks fewer keys, so a retry with a new credential can run again instead of getting 424",
@@ -109,7 +109,7 @@ fn renamed_marks(old: &Rule, new: &Rule) -> Option<Change> {
 
     is_renamed.then(|| {
         Change::possible(
-            Kind::Policy,
+            ChangeKind::Policy,
             "fingerprint",
             format!(
                 "rule {}: its requests get another fingerprint, so the retry of an earlier request runs again if it has a new credential",
@@ -143,7 +143,7 @@ fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
             advice_to_keep(old, "scope")
         };
         changes.push(Change::certain(
-            Kind::Scope,
+            ChangeKind::Scope,
             "scope",
             store_key_message(old, new, &scope_change(old, new), "run again"),
             advice,
@@ -153,7 +153,7 @@ fn store_key_changes(old: &Rule, new: &Rule) -> Vec<Change> {
     if old.namespace != new.namespace {
         let message = store_key_message(old, new, "namespace", "run again");
         changes.push(Change::certain(
-            Kind::Namespace,
+            ChangeKind::Namespace,
             "namespace",
             message,
             advice_to_keep(old, "namespace"),
@@ -206,7 +206,7 @@ fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
     };
     if !is_accepted(&old.fingerprint) {
         return Some(Change::certain(
-            Kind::Fingerprint,
+            ChangeKind::Fingerprint,
             "fingerprint",
             format!(
                 "rule {}: its requests get another fingerprint (the hash by which the filter \
@@ -229,7 +229,7 @@ fn fingerprint_change(old: &Rule, new: &Rule) -> Option<Change> {
     }
 
     Some(Change::possible(
-        Kind::Fingerprint,
+        ChangeKind::Fingerprint,
         "fingerprint",
         format!(
             "rule {}: an entry of fingerprint.previous is gone, so retries get 422 if their \
@@ -251,9 +251,9 @@ fn grpc_change(old: &Rule, new: &Rule) -> Option<Change> {
 
     let Some(after) = &new.grpc_calls else {
         let (kind, result) = match new.grpc {
-            Unprotectable::Pass => (Kind::Coverage, "run again"),
+            Unprotectable::Pass => (ChangeKind::Coverage, "run again"),
             Unprotectable::Reject => (
-                Kind::Limit,
+                ChangeKind::Limit,
                 "get UNIMPLEMENTED instead of their stored response",
             ),
         };
@@ -278,7 +278,7 @@ fn grpc_change(old: &Rule, new: &Rule) -> Option<Change> {
     }
 
     Some(Change::possible(
-        Kind::Limit,
+        ChangeKind::Limit,
         "grpc_end_timeout",
         format!(
             "rule {}: grpc_end_timeout is shorter, so retries of earlier calls get UNIMPLEMENTED \
@@ -299,7 +299,7 @@ fn mcp_change(old: &Rule, new: &Rule) -> Option<Change> {
     }
 
     Some(Change::possible(
-        Kind::Limit,
+        ChangeKind::Limit,
         "mcp",
         format!(
             "rule {}: without mcp, a retry with a new JSON-RPC id gets no response under that id",
@@ -384,7 +384,7 @@ fn has_length_limit(part: &ScopePart) -> bool {
 /// requests with".
 fn narrower_limit(old: &Rule, setting: &'static str, result: &str) -> Change {
     Change::possible(
-        Kind::Limit,
+        ChangeKind::Limit,
         setting,
         format!(
             "rule {}: with the new {setting}, retries of earlier requests with {result} instead of \

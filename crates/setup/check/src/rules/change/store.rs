@@ -6,7 +6,7 @@ use idempotency::config::{
 use idempotency::store::embedded::Geometry;
 
 use super::deployment::{Plugin, Server};
-use super::{Change, Kind, Version, downtime_advice};
+use super::{Change, ChangeKind, Version, downtime_advice};
 use crate::run_store::RunStoreChange;
 
 /// A change by which the records are lost.
@@ -42,7 +42,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         (StoreConfig::SharedData(before), StoreConfig::SharedData(after)) => {
             if (before.when_full, after.when_full) == (WhenFull::Reject, WhenFull::EvictCompleted) {
                 changes.push(Change::possible(
-                    Kind::Policy,
+                    ChangeKind::Policy,
                     "store.shared_data.when_full",
                     "with when_full: evict_completed, a full embedded store deletes the records of \
                      earlier requests, and their retries run again",
@@ -60,7 +60,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         (StoreConfig::Redis(before), StoreConfig::Redis(after)) => {
             if (before.format, after.format) == (RecordFormat::Hash, RecordFormat::Compact) {
                 changes.push(Change::possible(
-                    Kind::Format,
+                    ChangeKind::Format,
                     "store.redis.format",
                     "compact records need more permissions in Redis. If the Redis user lacks them, \
                      protected requests fail",
@@ -86,7 +86,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
         == (OnStoreError::Deny, OnStoreError::Allow)
     {
         changes.push(Change::possible(
-            Kind::Policy,
+            ChangeKind::Policy,
             "on_store_error",
             "with on_store_error: allow, retries of earlier requests run again while the store \
              doesn't answer",
@@ -107,7 +107,7 @@ fn link_change(old: Version<'_>, new: Version<'_>) -> Option<Change> {
     }
 
     Some(Change::possible(
-        Kind::Store,
+        ChangeKind::Store,
         "store",
         format!(
             "the cluster of Redis no longer has {}. If your Redis requires that, all protected \
@@ -134,9 +134,9 @@ fn loss_to_change(loss: Loss, life: &str) -> Change {
     );
 
     match unless {
-        None => Change::certain(Kind::Store, setting, message, advice),
+        None => Change::certain(ChangeKind::Store, setting, message, advice),
         Some(unless) => Change::possible(
-            Kind::Store,
+            ChangeKind::Store,
             setting,
             format!("{message}, unless {unless}"),
             advice,
@@ -235,7 +235,7 @@ fn table_size_change(
     }
 
     Some(Change::certain(
-        Kind::Store,
+        ChangeKind::Store,
         "store.shared_data.max_records",
         "switching to another store.shared_data.max_records would lose the records, and retries of \
          earlier requests would run again",
@@ -263,15 +263,17 @@ fn redis_loss(
     }
 
     // Envoy may reach Redis by another address than the commands on records do.
-    if let (Some(old), Some(new)) = (&old.deployment.noted_redis, &new.deployment.noted_redis)
-        && old.addresses != new.addresses
+    if let (Some(old), Some(new)) = (
+        &old.deployment.redis_for_commands,
+        &new.deployment.redis_for_commands,
+    ) && old.addresses != new.addresses
     {
         return Some(Loss::unless_same_data("address of Redis"));
     }
 
     // The notes name the store of the folder's own service, and say nothing about another one.
-    if let Some(old_services) = &old.deployment.other_services
-        && let Some(new_services) = &new.deployment.other_services
+    if let Some(old_services) = &old.deployment.remote_store_services
+        && let Some(new_services) = &new.deployment.remote_store_services
         && old_services != new_services
     {
         return Some(Loss::unless_same_data("address of the store service"));
@@ -327,6 +329,6 @@ fn redis_server(version: Version<'_>, redis: &RedisConfig) -> Option<Server> {
             server.urls.iter().map(String::as_str),
             server.sentinel.as_deref(),
         ),
-        None => version.deployment.redis.clone(),
+        None => version.deployment.redis_for_envoy.clone(),
     }
 }

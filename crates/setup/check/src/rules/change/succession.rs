@@ -14,7 +14,7 @@ use idempotency::config::{HostPattern, Mode, PathMatcher, Rule};
 use idempotency::http::authority::{Authority, split_port};
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
 
-use super::{Change, Kind, Version, rule};
+use super::{Change, ChangeKind, Version, rule};
 
 /// The limit on the steps of one comparison. 10,000 rules with a path or a host each take a small
 /// part of them.
@@ -96,7 +96,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     changes.extend(old.deployment.route_change(old.config, new));
     if !is_complete {
         changes.push(Change::possible(
-            Kind::Unknown,
+            ChangeKind::Unknown,
             "rules",
             "the rules are too complex to tell whether requests move from one to another",
             "run `idempotency explain` for typical requests with both the old and the new \

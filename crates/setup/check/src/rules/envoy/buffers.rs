@@ -3,7 +3,7 @@
 use envoy_model::envoy::{BUFFER, ConnectionManager, Field, RouteLevel, RouteTable, WINDOW};
 use envoy_model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
 use envoy_model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
-use envoy_model::kubernetes::{Kind as _, Resource};
+use envoy_model::kubernetes::{Resource, ResourceKind as _};
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_model::paths::route_table;
 use envoy_yaml::{Filter, Host, Manifest, Node, NodeAtPath, Span};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use envoy_model::gateway::{EnvoyExtensionPolicy, EnvoyPatchPolicy, GatewayClass, JsonPatch};
-use envoy_model::kubernetes::{Kind, resources};
+use envoy_model::kubernetes::{ResourceKind, resources};
 use envoy_yaml::Manifest;
 
 use crate::codes::Code;

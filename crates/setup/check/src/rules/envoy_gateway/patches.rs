@@ -6,7 +6,7 @@ use envoy_model::envoy::{BUFFER, WINDOW};
 use envoy_model::gateway::{
     Attachment, ClientTrafficPolicy, EnvoyPatchPolicy, Gateway, GatewayClass, Listener, Merging,
 };
-use envoy_model::kubernetes::{Index, Kind};
+use envoy_model::kubernetes::{Index, ResourceKind};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -5,7 +5,7 @@ use envoy_model::gateway::{
     BackendTrafficPolicy, ClientTrafficPolicy, EnvoyExtensionPolicy, EnvoyPatchPolicy, EnvoyProxy,
     Gateway, Policy, SecurityPolicy,
 };
-use envoy_model::kubernetes::{Index, Kind};
+use envoy_model::kubernetes::{Index, ResourceKind};
 
 use crate::report::Report;
 use crate::rules::mesh::unread::{list_foreign_api, list_unchecked, list_unchecked_settings};

@@ -14,14 +14,14 @@ const INLINE: &str = "give the rule \"execution\": \"inline\" and on_unknown: re
 const GENERATE: &str =
     "generate the file again with `idempotency envoy-snippet --into` or `protect`";
 
-pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
-    check_forwarding(pair, report);
-    check_context_headers(pair, report);
+pub fn check(listeners: &ListenerPair<'_>, report: &mut Report) {
+    check_forwarding(listeners, report);
+    check_context_headers(listeners, report);
 
-    let vouched = pair.execution.vouched_names();
-    for difference in differences(pair) {
+    let vouched = listeners.execution.vouched_names();
+    for difference in differences(listeners) {
         // A mesh's resources show neither its filters nor its clusters, so all would be unknown.
-        let is_hidden_by_mesh = pair.main.is_none() && !difference.is_lost();
+        let is_hidden_by_mesh = listeners.main.is_none() && !difference.is_lost();
 
         if !is_hidden_by_mesh && !difference.is_vouched_for(&vouched) {
             add(&difference, report);
@@ -29,16 +29,16 @@ pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
     }
 }
 
-fn differences(pair: &ListenerPair<'_>) -> Vec<Difference> {
-    let hop = pair.hop();
+fn differences(listeners: &ListenerPair<'_>) -> Vec<Difference> {
+    let detachment = listeners.hop();
     let mut found = Vec::new();
 
-    match hop.routing {
+    match detachment.routing {
         Routing::Pinned { .. } => {
             let mut has_detached_route = false;
-            for table in pair.main_tables() {
-                let checker = RouteChecker::new(&hop, &table);
-                pair.walk_pinned(&table, |visited| {
+            for table in listeners.main_tables() {
+                let checker = RouteChecker::new(&detachment, &table);
+                listeners.walk_pinned(&table, |visited| {
                     has_detached_route = true;
                     found.extend(checker.differences(visited));
                 });
@@ -49,22 +49,22 @@ fn differences(pair: &ListenerPair<'_>) -> Vec<Difference> {
             }
         }
         Routing::Repeated => {
-            if pair.routes.tables.is_empty() {
-                found.extend(Difference::from_route_source(pair.execution));
+            if listeners.routes.tables.is_empty() {
+                found.extend(Difference::from_route_source(listeners.execution));
             }
 
-            for table in &pair.routes.tables {
+            for table in &listeners.routes.tables {
                 let routes = RouteTable::from(&table.node);
                 found.extend(Difference::from_internal_only_headers(routes, &table.path));
 
-                let checker = RouteChecker::new(&hop, table);
-                pair.walk_covered(table, |visited| found.extend(checker.differences(visited)));
+                let checker = RouteChecker::new(&detachment, table);
+                listeners.walk_covered(table, |visited| found.extend(checker.differences(visited)));
             }
         }
     }
 
-    found.extend(hop.listener_differences());
-    found.extend(hop.main.and_then(missing_trace_headers));
+    found.extend(detachment.listener_differences());
+    found.extend(detachment.main.and_then(missing_trace_headers));
     found
 }
 
@@ -105,11 +105,11 @@ fn add(difference: &Difference, report: &mut Report) {
 }
 
 /// Reports settings of the execution listener that change the forwarding headers.
-fn check_forwarding(pair: &ListenerPair<'_>, report: &mut Report) {
-    let execution = pair.execution;
+fn check_forwarding(listeners: &ListenerPair<'_>, report: &mut Report) {
+    let execution = listeners.execution;
 
     let forwarding = execution.client_certificate_details();
-    let has_certificates = pair
+    let has_certificates = listeners
         .main
         .is_some_and(|main| main.manager.client_certificate_details().value != "SANITIZE");
     if has_certificates && forwarding.value != "ALWAYS_FORWARD_ONLY" {
@@ -134,8 +134,8 @@ fn check_forwarding(pair: &ListenerPair<'_>, report: &mut Report) {
 
 /// Reports an execution listener that trusts the headers of the context, where a client could set
 /// them.
-fn check_context_headers(pair: &ListenerPair<'_>, report: &mut Report) {
-    let execution = pair.execution;
+fn check_context_headers(listeners: &ListenerPair<'_>, report: &mut Report) {
+    let execution = listeners.execution;
     let mut add_error =
         |at: (&str, Span), message: &str| report.error(Code::ExecuteContext, at, message, GENERATE);
 
@@ -147,12 +147,12 @@ fn check_context_headers(pair: &ListenerPair<'_>, report: &mut Report) {
         return;
     }
 
-    let context_filters = find_context_filters(pair);
+    let context_filters = filters_that_pass_context(listeners);
     let message = "idempotency_context doesn't run right in front of the filter for each of its requests, so a detached \
                    request may take another route, or a client may choose its route and its address";
 
-    for table in pair.main_tables() {
-        pair.walk_pinned(&table, |visited| {
+    for table in listeners.main_tables() {
+        listeners.walk_pinned(&table, |visited| {
             let applies = |filter: &HttpFilter<'_>| {
                 filter.is_enabled(&visited.levels)
                     && filter.route_setting(&visited.levels).is_none()
@@ -170,9 +170,9 @@ fn check_context_headers(pair: &ListenerPair<'_>, report: &mut Report) {
 
 /// Finds the filter that passes on the context. Its gate makes Envoy choose the route, or else a
 /// header mutation before it. A filter of the user behind them could change the route again.
-fn find_context_filters<'m>(pair: &ListenerPair<'m>) -> Option<Vec<HttpFilter<'m>>> {
-    let own_entry = pair.main?.entry()?;
-    let mut backwards = pair.earlier_filters().into_iter().rev();
+fn filters_that_pass_context<'m>(listeners: &ListenerPair<'m>) -> Option<Vec<HttpFilter<'m>>> {
+    let own_entry = listeners.main?.entry()?;
+    let mut backwards = listeners.earlier_filters().into_iter().rev();
 
     let context = backwards
         .find(|filter| filter.passes_context() || filter.may_reroute() && !filter.is_generated())

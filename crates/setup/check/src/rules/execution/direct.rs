@@ -10,7 +10,7 @@ use envoy_model::envoy::{
 };
 use envoy_model::gateway::HttpRoute;
 use envoy_model::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
-use envoy_model::kubernetes::{Kind as _, Resource};
+use envoy_model::kubernetes::{Resource, ResourceKind as _};
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_model::paths::route_table;
 use envoy_yaml::{Filter, Host, Manifest, NodeAtPath, Span};

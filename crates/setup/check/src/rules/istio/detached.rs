@@ -6,7 +6,9 @@ use envoy_model::istio::{
     ConfigPatch, Context, DestinationRule, EnvoyFilter, Extension, Operation, Proxies, Proxy,
     TrafficExtension, WasmPlugin,
 };
-use envoy_model::kubernetes::{Index, Kind, Location, Resource, Service, may_be_same_namespace};
+use envoy_model::kubernetes::{
+    Index, Location, Resource, ResourceKind, Service, may_be_same_namespace,
+};
 use envoy_model::meaning::mesh_table::{ALSO_LOST_IN_WAYPOINT, LAST_FILTERS, LOST_IN_SIDECAR};
 use idempotency::config::Config;
 

@@ -2,7 +2,7 @@
 
 use envoy_model::gateway::{Gateway, GatewayClass};
 use envoy_model::istio::{EnvoyFilter, Extension, IstioGateway};
-use envoy_model::kubernetes::{Index, Kind};
+use envoy_model::kubernetes::{Index, ResourceKind};
 
 use crate::codes::Code;
 use crate::report::Report;

@@ -5,7 +5,7 @@ use envoy_model::gateway::Gateway;
 use envoy_model::istio::{
     Proxies, Proxy, REFERENCED_SERVICES, USE_CANARY, WAYPOINT_FOR, parse_outbound_cluster,
 };
-use envoy_model::kubernetes::{Index, Kind, Service, may_be_same_namespace};
+use envoy_model::kubernetes::{Index, ResourceKind, Service, may_be_same_namespace};
 use envoy_yaml::Filter;
 use idempotency::config::Config;
 

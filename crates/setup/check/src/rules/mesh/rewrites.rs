@@ -259,7 +259,7 @@ impl<'m> Mapping<'m> {
 
         // Or it covers a path below that one, whose rest must come from the client.
         match self.rest_of(&target) {
-            Some(rest) if !self.is_only_for_clients(&target, all) => {
+            Some(rest) if !self.strips_rule_path(&target, all) => {
                 self.paths_with_rest(rest, target.is_prefix)
             }
             Some(_) | None => Vec::new(),
@@ -301,7 +301,7 @@ impl<'m> Mapping<'m> {
 
     /// Whether a route takes a rule's path away before it reaches this one's backend. If `/api` is
     /// stripped, a rule for `/api/payments` doesn't call for one for `/api/api/payments`.
-    fn is_only_for_clients(&self, target: &Paths, all: &[Self]) -> bool {
+    fn strips_rule_path(&self, target: &Paths, all: &[Self]) -> bool {
         all.iter().any(|other| {
             let prefix = other.from.text.trim_end_matches('/');
             let is_stripped = !prefix.is_empty()

@@ -3,7 +3,7 @@
 
 use envoy_model::gateway::known_fields::GATEWAY_API;
 use envoy_model::gateway::{Gateway, GatewayClass, Route};
-use envoy_model::kubernetes::{Index, Kind, KnownFields, Resource, Service};
+use envoy_model::kubernetes::{Index, KnownFields, Resource, ResourceKind, Service};
 use envoy_model::meaning::mesh_table::KNOWN_FIELDS;
 
 use crate::report::Report;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use idempotency::config;
 use idempotency::store::redis::Answer;
-use idempotency_check::change::{Change, Deployment, Kind, Version, compare};
+use idempotency_check::change::{Change, ChangeKind, Deployment, Version, compare};
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request, grpc_frame};
 use simulation::reference::ReferenceStore;
@@ -504,7 +504,7 @@ fn clients_change_a_ttl_before_a_second_source_gets_a_valid_key() {
 fn an_abandoned_record_stays_blocked_with_retain() {
     let policy = |on_abandoned: &str| with(json!({ "on_abandoned": on_abandoned }));
     let found = changes(&policy("retain"), &policy("takeover"));
-    assert_eq!(found[0].kind, Kind::Policy);
+    assert_eq!(found[0].kind, ChangeKind::Policy);
     assert!(found[0].advice.starts_with("set on_abandoned: retain"));
 
     for (on_abandoned, executions) in [("takeover", 2), ("retain", 1)] {

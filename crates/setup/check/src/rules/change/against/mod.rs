@@ -14,7 +14,7 @@ use idempotency::config::Config;
 
 use self::chain_moves::ChainPlace;
 use super::listener::chains::Chains;
-use super::{Change, Deployment, Kind, Version, listener, route_choices};
+use super::{Change, ChangeKind, Deployment, Version, listener, route_choices};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
@@ -493,7 +493,7 @@ fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
     // Some changes of the store, such as another `vm_id`, are outside the plugin configuration.
     // Their findings point at `store`.
     let is_in_config = setting.starts_with("store") || setting.starts_with("run.");
-    let setting = if kind == Kind::Store && !is_in_config {
+    let setting = if kind == ChangeKind::Store && !is_in_config {
         "store"
     } else {
         setting
@@ -540,19 +540,19 @@ fn as_run_file<'a>(instance: &Instance<'a>) -> RunFile<'a> {
 }
 
 /// The code under which a change of this kind is reported.
-pub const fn finding_code(kind: Kind) -> Code {
+pub const fn finding_code(kind: ChangeKind) -> Code {
     match kind {
-        Kind::Store => Code::ChangedStore,
-        Kind::Format => Code::ChangedFormat,
-        Kind::Scope => Code::ChangedScope,
-        Kind::Namespace => Code::ChangedNamespace,
-        Kind::Key => Code::ChangedKey,
-        Kind::Fingerprint => Code::ChangedFingerprint,
-        Kind::HashKey | Kind::SealKey => Code::ChangedProtect,
-        Kind::Coverage => Code::ChangedCoverage,
-        Kind::Limit => Code::ChangedLimit,
-        Kind::Policy => Code::ChangedPolicy,
-        Kind::Route => Code::ChangedRoute,
-        Kind::Unknown => Code::NotCompared,
+        ChangeKind::Store => Code::ChangedStore,
+        ChangeKind::Format => Code::ChangedFormat,
+        ChangeKind::Scope => Code::ChangedScope,
+        ChangeKind::Namespace => Code::ChangedNamespace,
+        ChangeKind::Key => Code::ChangedKey,
+        ChangeKind::Fingerprint => Code::ChangedFingerprint,
+        ChangeKind::HashKey | ChangeKind::SealKey => Code::ChangedProtect,
+        ChangeKind::Coverage => Code::ChangedCoverage,
+        ChangeKind::Limit => Code::ChangedLimit,
+        ChangeKind::Policy => Code::ChangedPolicy,
+        ChangeKind::Route => Code::ChangedRoute,
+        ChangeKind::Unknown => Code::NotCompared,
     }
 }

@@ -7,7 +7,7 @@ use crate::config::reader::json::Json;
 use crate::config::reader::problem::Problems;
 use crate::config::reader::table::{Group, read_group, refuse_absent};
 use crate::config::reader::text::Text;
-use crate::config::reader::value::{Items, Kind, Members, Setting, Value, description, list};
+use crate::config::reader::value::{Items, Members, Setting, Value, ValueKind, description, list};
 
 const SEAL_KEYS: Items<SealKey> = list(
     (),
@@ -54,7 +54,7 @@ impl Value for SealKey {
         SealKeySettings::expected(&())
     }
 
-    fn kind((): &()) -> Kind {
+    fn kind((): &()) -> ValueKind {
         SealKeySettings::kind(&())
     }
 }

@@ -1,8 +1,8 @@
 //! Compares the keys that protect records.
 
-use idempotency::config::ProtectConfig;
+use idempotency::config::EncryptionConfig;
 
-use super::{Change, Kind, Version, downtime_advice};
+use super::{Change, ChangeKind, Version, downtime_advice};
 
 /// Finds the changes of `protect` that make old records unreadable. `life` says in words how long
 /// those records live.
@@ -15,7 +15,7 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
     let is_sealing = before.seal_with.is_some();
     let Some(after) = &new.config.protect else {
         let change = Change::certain(
-            Kind::HashKey,
+            ChangeKind::HashKey,
             "protect",
             "without protect (the setting for encryption), the filter can't read the encrypted \
              records, so their retries would get 422",
@@ -39,14 +39,14 @@ pub fn compare(old: Version<'_>, new: Version<'_>, life: &str) -> Vec<Change> {
 fn hash_key_change(
     old: Version<'_>,
     new: Version<'_>,
-    before: &ProtectConfig,
-    after: &ProtectConfig,
+    before: &EncryptionConfig,
+    after: &EncryptionConfig,
     life: &str,
 ) -> Option<Change> {
     let is_certain = certainty_of_key_change(old, new, &before.hash_key_env, &after.hash_key_env)?;
 
     let change = Change::certain(
-        Kind::HashKey,
+        ChangeKind::HashKey,
         "protect.hash_key_env",
         format!(
             "with another protect.hash_key_env, retries of earlier requests would get 422{}",
@@ -69,8 +69,8 @@ fn hash_key_change(
 fn seal_key_changes(
     old: Version<'_>,
     new: Version<'_>,
-    before: &ProtectConfig,
-    after: &ProtectConfig,
+    before: &EncryptionConfig,
+    after: &EncryptionConfig,
     life: &str,
 ) -> Vec<Change> {
     let mut changes = Vec::new();
@@ -85,7 +85,7 @@ fn seal_key_changes(
         };
 
         let change = Change::certain(
-            Kind::SealKey,
+            ChangeKind::SealKey,
             "protect.keys",
             format!(
                 "protect: the encryption key {} is gone, so the filter can't replay the responses \
