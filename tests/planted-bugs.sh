@@ -215,7 +215,7 @@ bug_storm_no_window() {
 
 bug_guard_left_out() {
     edit crates/envoy/model/src/envoy/guard_need.rs 'needs.into_iter().next()' 'needs.into_iter().next().filter(|_| false)'
-    must_fail guard_left_out cargo test --locked --manifest-path "$tree/Cargo.toml" --workspace --test insert guard::
+    must_fail guard_left_out cargo test --locked --manifest-path "$tree/Cargo.toml" --workspace --test add_filter guard::
 }
 
 plant_native no_fencing claims::an_owner_that_lost_its_lease_says_so_and_never_overwrites

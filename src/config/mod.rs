@@ -66,7 +66,9 @@ pub use self::{
     load::load_with_warnings,
     reader::field::{REMOVED_REDIS_SETTINGS, camel_case},
     reader::problem::ConfigWarning,
-    reader::quantity::{duration_pattern, parse_duration, parse_size, size_pattern},
+    reader::quantity::{
+        duration_pattern, parse_any_duration, parse_duration, parse_size, size_pattern,
+    },
     reader::text::in_any_case,
     reader::value::{Members, Setting, ValueKind, shown},
     refusals::{REFUSAL_KINDS, RefusalClass},

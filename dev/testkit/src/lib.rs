@@ -54,7 +54,7 @@ pub use deployment::{
 };
 pub use envoy::shipped::{documents_of, move_cluster, replace_text, shipped};
 pub use envoy::{BodyWay, Envoy, FilterSpec, ListenerSpec, Wasm};
-pub use envoy_config as configuration;
+pub use envoy_templates as configuration;
 pub use execution::{
     default_routes, execution_cluster, execution_listener, with_changed_execution,
     with_direct_execution, with_execution,

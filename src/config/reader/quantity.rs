@@ -14,6 +14,25 @@ const TIME: &Units = &[
     (&["d", "day", "days"], 86_400_000),
 ];
 
+const NANOS_PER_MILLI: u64 = 1_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
+/// In nanoseconds. A month has 30.44 days, and a year 365.25.
+const FURTHER_TIME: &Units = &[
+    (&["ns", "nsec", "nanos"], 1),
+    (&["us", "usec"], 1000),
+    (&["msec", "millis"], NANOS_PER_MILLI),
+    (
+        &["w", "wk", "wks", "week", "weeks"],
+        604_800 * NANOS_PER_SECOND,
+    ),
+    (&["month", "months"], 2_630_016 * NANOS_PER_SECOND),
+    (
+        &["y", "yr", "yrs", "year", "years"],
+        31_557_600 * NANOS_PER_SECOND,
+    ),
+];
+
 /// In bytes.
 const SIZE: &Units = &[
     (&["", "b"], 1),
@@ -68,20 +87,50 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     duration(text).ok()
 }
 
-/// Parses a duration by adding up its terms, as in `1h30m`.
-pub(crate) fn duration(mut text: &str) -> Result<Duration, Unreadable> {
-    let mut millis = 0_u64;
-    loop {
-        let Term { number, unit, rest } = split_term(text)?;
+/// Like [`parse_duration`], for a flag or a resource of a mesh. Those also have finer and coarser
+/// units, any spaces, and `0` without a unit. A point always begins a fraction.
+#[must_use]
+pub fn parse_any_duration(text: &str) -> Option<Duration> {
+    if text == "0" {
+        return Some(Duration::ZERO);
+    }
+
+    let text = text.replace(char::is_whitespace, "").replace('µ', "u");
+    let total = sum_of_terms(&text, |number, unit| {
+        let unit = if unit == "M" { "month" } else { unit };
+        let nanos = value_of(unit, TIME).map(|millis| millis * NANOS_PER_MILLI);
+        let nanos = nanos.or_else(|_| value_of(unit, FURTHER_TIME))?;
+        scaled(number, nanos).map(Duration::from_nanos)
+    });
+    total.ok()
+}
+
+/// Parses a duration of the settings.
+pub(crate) fn duration(text: &str) -> Result<Duration, Unreadable> {
+    sum_of_terms(text, |number, unit| {
+        refuse_groups(number)?;
         if unit == "M" {
             return Err(Unreadable::MinutesOrMonths);
         }
+        scaled(number, value_of(unit, TIME)?).map(Duration::from_millis)
+    })
+}
 
-        let part = scaled(number, value_of(unit, TIME)?)?;
-        millis = millis.checked_add(part).ok_or(Unreadable::Malformed)?;
+/// Adds up the terms of a duration, as in `1h30m`. The sum fits 64 bits of milliseconds.
+fn sum_of_terms(
+    mut text: &str,
+    value: fn(&str, &str) -> Result<Duration, Unreadable>,
+) -> Result<Duration, Unreadable> {
+    let mut sum = Duration::ZERO;
+    loop {
+        let Term { number, unit, rest } = split_term(text)?;
+        sum = sum.saturating_add(value(number, unit)?);
+        if sum > Duration::from_millis(u64::MAX) {
+            return Err(Unreadable::Malformed);
+        }
 
         if rest.is_empty() {
-            return Ok(Duration::from_millis(millis));
+            return Ok(sum);
         }
         text = rest.strip_prefix(' ').unwrap_or(rest);
     }
@@ -101,6 +150,7 @@ pub fn parse_size(text: &str) -> Result<u64, &'static str> {
 /// Parses a size such as `"256KiB"` into bytes.
 pub(crate) fn size(text: &str) -> Result<u64, Unreadable> {
     let Term { number, unit, rest } = split_term(text)?;
+    refuse_groups(number)?;
     if !rest.is_empty() {
         return Err(Unreadable::Malformed);
     }
@@ -114,6 +164,7 @@ pub(crate) fn size(text: &str) -> Result<u64, Unreadable> {
 /// Parses a whole number without a unit.
 pub(crate) fn count(text: &str) -> Result<u64, Unreadable> {
     let Term { number, unit, rest } = split_term(text)?;
+    refuse_groups(number)?;
     if !unit.is_empty() || !rest.is_empty() || number.contains('.') {
         return Err(Unreadable::Malformed);
     }
@@ -160,7 +211,7 @@ struct Term<'a> {
     rest: &'a str,
 }
 
-/// Splits a number and its unit off the start of a text. Refuses a number whose comma or point is
+/// Splits a number and its unit off the start of a text. Refuses a number with a comma, which is
 /// ambiguous.
 fn split_term(text: &str) -> Result<Term<'_>, Unreadable> {
     let (number, after_number) = split_while(text, |byte| {
@@ -172,9 +223,6 @@ fn split_term(text: &str) -> Result<Term<'_>, Unreadable> {
     if number.contains(',') {
         return Err(Unreadable::Comma);
     }
-    if looks_grouped(number) {
-        return Err(Unreadable::Grouped);
-    }
 
     let after_space = after_number.strip_prefix(' ').unwrap_or(after_number);
     let (unit, after_unit) = split_while(after_space, |byte| byte.is_ascii_alphabetic());
@@ -185,6 +233,13 @@ fn split_term(text: &str) -> Result<Term<'_>, Unreadable> {
     };
 
     Ok(Term { number, unit, rest })
+}
+
+fn refuse_groups(number: &str) -> Result<(), Unreadable> {
+    if looks_grouped(number) {
+        return Err(Unreadable::Grouped);
+    }
+    Ok(())
 }
 
 /// Whether the points of a number may separate thousands.
@@ -238,6 +293,26 @@ mod tests {
 
     use super::Unreadable::*;
     use super::*;
+
+    #[test]
+    fn a_flag_takes_every_unit_and_spelling_of_a_duration() {
+        let seconds = Duration::from_secs;
+        for (text, expected) in [
+            ("0", Duration::ZERO),
+            ("2 min  10s", seconds(130)),
+            ("1.500s", Duration::from_millis(1500)),
+            ("1500µs 5nsec", Duration::from_nanos(1_500_005)),
+            ("20millis", Duration::from_millis(20)),
+            ("2weeks", seconds(1_209_600)),
+            ("1M", seconds(2_630_016)),
+            ("1y", seconds(31_557_600)),
+        ] {
+            assert_eq!(parse_any_duration(text), Some(expected), "{text}");
+        }
+        for text in ["", "5", "s", "-1s", "1,5s", "1fortnight"] {
+            assert_eq!(parse_any_duration(text), None, "{text}");
+        }
+    }
 
     /// The pattern must accept what is read, and refuse the units that are refused.
     fn check(

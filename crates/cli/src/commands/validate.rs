@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use envoy_yaml::File;
-use idempotency_check::{Options, Styles, allowed_by_comments, explain, validate_with};
+use idempotency_check::{Options, Styles, allowed_by_comments, explain, validate};
 use idempotency_settings::{Client, Given, Settings, StoreArgs};
 
 use crate::config_file;
@@ -121,7 +121,11 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
 
     let mut loader = RunLoader::with_store(store, &flag_settings);
-    let validation = validate_with(&options, &mut |file, plugin| loader.complete(file, plugin))?;
+    let validation = validate(
+        &options,
+        &mut |file, plugin| loader.complete(file, plugin),
+        idempotency_check_mesh::check,
+    )?;
 
     // These warnings are about the command line, so they are no findings that could fail a check of
     // the file.

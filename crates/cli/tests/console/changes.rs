@@ -133,7 +133,14 @@ fn assert_three_audit_lines(
         "redis": redis.addr().to_string(), "redis_key": failed, "rule": "payments", "was": "failed status",
         "owner": "01".repeat(16), "attempt": 1});
     assert_eq!(lines[0], first);
-    assert!(humantime::parse_rfc3339(lines[0]["time"].as_str().unwrap()).is_ok());
+    assert!(
+        lines[0]["time"]
+            .as_str()
+            .unwrap()
+            .parse::<jiff::Timestamp>()
+            .map(std::time::SystemTime::from)
+            .is_ok()
+    );
     assert_eq!(
         operator.audited("done"),
         ["resolved", "released", "forgotten"]

@@ -44,12 +44,22 @@ fn resolve(stock: &Stock, record_ttl: &str, more: &[&str], input: &str) -> Ended
 /// The moment that follows "expires at" in a message.
 fn stated_in(message: &str) -> SystemTime {
     let (_, rest) = message.split_once("expires at ").expect(message);
-    humantime::parse_rfc3339(rest.split_inclusive('Z').next().unwrap()).unwrap()
+    rest.split_inclusive('Z')
+        .next()
+        .unwrap()
+        .parse::<jiff::Timestamp>()
+        .map(std::time::SystemTime::from)
+        .unwrap()
 }
 
 /// The expiry that an audit line names.
 fn stated_by(audit: &Value) -> SystemTime {
-    humantime::parse_rfc3339(audit["expires"].as_str().unwrap()).unwrap()
+    audit["expires"]
+        .as_str()
+        .unwrap()
+        .parse::<jiff::Timestamp>()
+        .map(std::time::SystemTime::from)
+        .unwrap()
 }
 
 /// Asserts that the record is completed, has about `life` left, and expires when it was `stated`.

@@ -2,7 +2,7 @@
 //! It has a copy of them in `checks.json`, which must equal `chart_lists()`. `make reference`
 //! writes that copy.
 
-use envoy_model::meaning::chart_lists;
+use envoy_mesh::meaning::chart_lists;
 
 use crate::page;
 

@@ -274,8 +274,16 @@ fn assert_questions_describe_records(service: &Service) {
     let query = &service.about(0)[0].body;
     let created = query["data"]["created"].as_str().unwrap();
     assert!(
-        humantime::parse_rfc3339(created).unwrap()
-            <= humantime::parse_rfc3339(query["timestamp"].as_str().unwrap()).unwrap()
+        created
+            .parse::<jiff::Timestamp>()
+            .map(std::time::SystemTime::from)
+            .unwrap()
+            <= query["timestamp"]
+                .as_str()
+                .unwrap()
+                .parse::<jiff::Timestamp>()
+                .map(std::time::SystemTime::from)
+                .unwrap()
     );
     // The question names the record without the prefix `idem:`.
     let data = json!({

@@ -1,5 +1,5 @@
-//! A model of Envoy and the meshes. `validate` uses it to check files, and `envoy-snippet --into`
-//! to change them. It reports nothing itself.
+//! A model of Envoy. `validate` uses it to check files, and `protect` to change them.
+//! It reports nothing itself.
 //!
 //! Most modules are typed views, which borrow a node of a file and know each field's name once. A
 //! check asks a cluster for its addresses, and not a node for
@@ -8,15 +8,8 @@
 //! loses.
 
 pub mod automaton;
-pub mod entries;
 pub mod envoy;
 pub mod execution;
-pub mod gateway;
-pub mod istio;
-pub mod kubernetes;
 pub mod meaning;
-pub mod mesh_retries;
-pub mod nearby;
 pub mod paths;
 pub mod rewrite;
-pub mod target_proxies;

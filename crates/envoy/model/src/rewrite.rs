@@ -15,11 +15,7 @@ pub enum Rewrite<'m> {
 
 impl<'m> Rewrite<'m> {
     /// Reads a substitution, whose two fields have other names in each API.
-    pub(crate) fn from_regex(
-        node: &'m Node,
-        pattern_field: &str,
-        substitution_field: &str,
-    ) -> Self {
+    pub fn from_regex(node: &'m Node, pattern_field: &str, substitution_field: &str) -> Self {
         let pattern = node.text_field(pattern_field).unwrap_or_default();
         let substitution = node.text_field(substitution_field).unwrap_or_default();
 

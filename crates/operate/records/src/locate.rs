@@ -155,14 +155,12 @@ impl ValueKind {
     }
 
     /// The value in metadata, for a text that [`Self::serialize`] accepts.
-    fn to_protobuf(self, text: &[u8]) -> protobuf::StoreKind {
+    fn to_protobuf(self, text: &[u8]) -> protobuf::Kind {
         match self {
-            Self::Text => {
-                protobuf::StoreKind::StringValue(String::from_utf8_lossy(text).into_owned())
-            }
-            Self::Boolean => protobuf::StoreKind::BoolValue(parse(text).unwrap_or_default()),
+            Self::Text => protobuf::Kind::StringValue(String::from_utf8_lossy(text).into_owned()),
+            Self::Boolean => protobuf::Kind::BoolValue(parse(text).unwrap_or_default()),
             Self::Number | Self::Integer => {
-                protobuf::StoreKind::NumberValue(parse(text).unwrap_or_default())
+                protobuf::Kind::NumberValue(parse(text).unwrap_or_default())
             }
         }
     }
@@ -190,7 +188,7 @@ struct Metadata {
 impl Metadata {
     /// Sets the value at `path`, which is a filter's name and then nested fields. Missing structs
     /// on the way are created.
-    fn put(&mut self, path: &[&str], value: protobuf::StoreKind) {
+    fn put(&mut self, path: &[&str], value: protobuf::Kind) {
         let [filter, parents @ .., name] = path else {
             return;
         };
@@ -202,10 +200,10 @@ impl Metadata {
             .fields;
         for parent in parents {
             let parent = fields.entry((*parent).to_owned()).or_default();
-            if !matches!(parent.kind, Some(protobuf::StoreKind::StructValue(_))) {
-                parent.kind = Some(protobuf::StoreKind::StructValue(Struct::default()));
+            if !matches!(parent.kind, Some(protobuf::Kind::StructValue(_))) {
+                parent.kind = Some(protobuf::Kind::StructValue(Struct::default()));
             }
-            let Some(protobuf::StoreKind::StructValue(below)) = &mut parent.kind else {
+            let Some(protobuf::Kind::StructValue(below)) = &mut parent.kind else {
                 return;
             };
             fields = &mut below.fields;

@@ -406,7 +406,7 @@ impl Peer {
         };
 
         if error.is_timeout() {
-            let timeout = humantime::format_duration(self.timeout);
+            let timeout = crate::time::span(self.timeout);
             // A Redis without TLS reads the handshake as an incomplete command, and waits.
             let hint = if self.is_tls {
                 ": if it does not speak TLS on this port, use redis:// or its TLS port"

@@ -1,6 +1,8 @@
 //! Formats moments and durations for operators.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
 
 /// Formats whole seconds, or milliseconds if under a second.
 pub fn span(duration: Duration) -> String {
@@ -9,18 +11,15 @@ pub fn span(duration: Duration) -> String {
     } else {
         Duration::from_secs(duration.as_secs())
     };
-    humantime::format_duration(shown).to_string()
+    let shown = SignedDuration::try_from(shown).unwrap_or(SignedDuration::MAX);
+    format!("{shown:#}")
 }
 
 /// Formats milliseconds since 1970 as in RFC 3339.
 pub fn moment(at_ms: u64) -> String {
-    /// The end of the year 9999, the last time that can be formatted.
-    const MAX_MS: u64 = 253_402_300_799_999;
-    SystemTime::UNIX_EPOCH
-        .checked_add(Duration::from_millis(at_ms.min(MAX_MS)))
-        .map_or_else(String::new, |at| {
-            humantime::format_rfc3339_millis(at).to_string()
-        })
+    let at = i64::try_from(at_ms).ok();
+    let at = at.and_then(|at| Timestamp::from_millisecond(at).ok());
+    format!("{:.3}", at.unwrap_or(Timestamp::MAX))
 }
 
 pub fn millis(duration: Duration) -> u64 {

@@ -20,16 +20,16 @@
 mod codes;
 mod loader;
 mod report;
-mod rules;
+pub mod rules;
 mod run_store;
 mod spelling;
 mod unfilled;
 
 use std::path::PathBuf;
 
-use envoy_yaml::{File, Group, InputError, Lookup, Set, is_same_place};
+use envoy_yaml::{File, Filter, Group, InputError, Lookup, Manifest, Set, is_same_place};
+use idempotency::config::Config;
 
-use crate::report::Report;
 use crate::report::outcome::Outcome;
 use crate::report::print::{to_json, to_text};
 use crate::rules::change::against;
@@ -40,7 +40,7 @@ use crate::rules::envoy::{
 };
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
-use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
+use crate::rules::{grpc, reader};
 
 pub use crate::codes::Code;
 pub use crate::loader::{ConfigLoader, LoadedConfig};
@@ -48,12 +48,13 @@ pub use crate::report::acceptance::{accepting_comment, how_to_accept};
 pub use crate::report::allow::{ChangeComments, allowed_by_comments, allowed_warnings, is_allowed};
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
-pub use crate::report::{Finding, Severity, repeats};
+pub use crate::report::{Finding, Report, Severity, repeats};
 pub use crate::rules::change;
 pub use crate::rules::config::{rule_warnings, run_warnings};
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
 pub use crate::rules::retry::{describe_retries, describe_retry, group_by_retry};
 pub use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
+pub use crate::spelling::did_you_mean;
 pub use crate::unfilled::check_filled_in;
 
 /// What to check, and how. The fields are the arguments of `idempotency validate`.
@@ -92,15 +93,14 @@ impl Validation {
     }
 }
 
-/// Reads the files, and runs every rule on them.
-pub fn validate(options: &Options) -> Result<Validation, InputError> {
-    validate_with(options, &mut |_, _| None)
-}
+/// The checks of a mesh's resources, for a group's filters and their settings.
+pub type CheckMesh = fn(&Manifest, &[(&Filter, Config)], &mut Report);
 
-/// Like [`validate`], with a loader for the files that `idempotency run` completes.
-pub fn validate_with(
+/// Reads the files, and runs every rule on them.
+pub fn validate(
     options: &Options,
     config_loader: &mut ConfigLoader<'_>,
+    check_mesh: CheckMesh,
 ) -> Result<Validation, InputError> {
     let mut old = against::read(
         &options.against,
@@ -124,7 +124,7 @@ pub fn validate_with(
         .groups
         .iter()
         .zip(completed_configs)
-        .map(|(group, completed)| check_group(&set, group, completed.as_ref()))
+        .map(|(group, completed)| check_group(&set, group, completed.as_ref(), check_mesh))
         .collect();
 
     let has_filter = !options.separately && set.filters().next().is_some();
@@ -166,7 +166,7 @@ pub fn findings_in(set: &Set) -> Vec<Finding> {
     let reports = set
         .groups
         .iter()
-        .map(|group| check_group(set, group, None))
+        .map(|group| check_group(set, group, None, |_, _, _| {}))
         .collect();
 
     let outcome = Outcome::new(set, reports, &[], ChangeComments::Apply);
@@ -260,7 +260,12 @@ fn compare_sets(
 }
 
 /// Runs the rules that look at one group of files.
-fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Report {
+fn check_group(
+    set: &Set,
+    group: &Group,
+    completed: Option<&LoadedConfig>,
+    check_mesh: CheckMesh,
+) -> Report {
     let manifest = &group.manifest;
     let mut report = Report::default();
 
@@ -329,9 +334,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
     if loaded.iter().any(|(_, config)| config.redis().is_some()) {
         password::check(set, group, &mut report);
     }
-    envoy_gateway::check_patch_names(manifest, &mut report);
-    istio::check_waypoint_context(manifest, &mut report);
-    control_planes::check(manifest, &loaded, &mut report);
+    check_mesh(manifest, &loaded, &mut report);
 
     report
 }

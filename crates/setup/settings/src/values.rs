@@ -34,3 +34,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .filter(|duration| !duration.is_zero())
         .ok_or_else(|| "expected a number and a unit (ms, s, m, h or d), such as 60s".to_owned())
 }
+
+/// Parses the duration of a flag that no file has, and for which zero has a meaning.
+pub fn parse_duration_or_zero(text: &str) -> Result<Duration, String> {
+    idempotency::config::parse_any_duration(text)
+        .ok_or_else(|| "expected a number and a unit (ms, s, m, h or d), such as 60s".to_owned())
+}

@@ -51,7 +51,7 @@ pub struct Args {
     ///
     /// Keep this value above your longest `execute_timeout` and your longest route `timeout`. A
     /// WebSocket counts as an idle connection, and is cut off when Envoy stops.
-    #[arg(long, value_name = "DURATION", default_value = "130s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "130s", value_parser = idempotency_settings::parse_duration_or_zero)]
     timeout: Duration,
     /// The name or port of a protected listener that must stay open, because your service sends its
     /// own calls through it. Can be repeated.

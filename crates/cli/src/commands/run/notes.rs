@@ -131,7 +131,7 @@ pub fn after_a_crash(config: &Config) -> Option<String> {
 
     Some(format!(
         "on_abandoned is takeover{rules}: if {failure}, a retry after {} runs it again{advice}",
-        humantime::format_duration(lease)
+        idempotency::config::shown(lease)
     ))
 }
 

@@ -6,7 +6,7 @@ mod target;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use idempotency_redis_client::Redis;
 use idempotency_run::store_marker;
@@ -69,7 +69,7 @@ pub struct Args {
     no_token: bool,
     /// How long to keep serving after SIGTERM. This gives each Envoy time to learn that this
     /// instance is no longer ready.
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_drain_time)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = idempotency_settings::parse_duration_or_zero)]
     drain_time: Duration,
     /// Ask filters to reconnect after this time, so that new instances get a share of the
     /// connections.
@@ -237,14 +237,6 @@ impl Args {
     }
 }
 
-/// Parses a duration. Unlike the parser of the other options, it accepts zero.
-fn parse_drain_time(text: &str) -> Result<Duration, String> {
-    match idempotency::config::parse_duration(text) {
-        Some(duration) => Ok(duration),
-        None => parse_duration(text),
-    }
-}
-
 /// Opens the address of a flag, and prints it.
 async fn bind_and_announce(
     flag: &str,
@@ -271,13 +263,12 @@ impl Log for StandardError {
         metadata.target().starts_with("idempotency")
     }
 
-    #[allow(clippy::disallowed_methods, reason = "a log line has the time of day")]
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
-            let time = humantime::format_rfc3339_millis(SystemTime::now());
+            let time = jiff::Timestamp::now();
             let _ = writeln!(
                 io::stderr().lock(),
-                "{time} {} {}",
+                "{time:.3} {} {}",
                 record.level(),
                 record.args()
             );

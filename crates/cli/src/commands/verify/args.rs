@@ -157,8 +157,7 @@ fn check_parser() -> impl TypedValueParser<Value = Check> {
 
 fn parse_bounded_duration(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(3600);
-    let duration = humantime::parse_duration(text)
-        .ok()
-        .filter(|duration| allowed.contains(duration));
+    let duration =
+        idempotency::config::parse_any_duration(text).filter(|duration| allowed.contains(duration));
     duration.ok_or_else(|| "expected a duration from 1ms to 1h, such as 5s".to_owned())
 }

@@ -28,10 +28,10 @@ pub struct Args {
     #[arg(value_name = "HOST:PORT", required = true)]
     hosts: Vec<String>,
     /// How long to wait before giving up.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = idempotency_settings::parse_duration_or_zero)]
     timeout: Duration,
     /// The time between two polls.
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = idempotency_settings::parse_duration_or_zero)]
     interval: Duration,
     /// A listener that must have the backstop, and the backstop's name in the statistics.
     #[arg(long = "backstop", value_name = "LISTENER=NAME")]
@@ -145,7 +145,7 @@ async fn resolve(host: &str) -> Result<BTreeSet<SocketAddr>, String> {
 fn describe_timeout(timeout: Duration, last: &Poll) -> String {
     let mut lines = vec![format!(
         "after {}, requests may still bypass the filter, so this test has sent none:",
-        humantime::format_duration(timeout)
+        idempotency::config::shown(timeout)
     )];
 
     for proxy in &last.ready {

@@ -176,7 +176,7 @@ async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
     drop(running);
 
     // With `not_before`, the other key that the backup lacks gets 424.
-    let not_before = humantime::format_rfc3339_seconds(now).to_string();
+    let not_before = format!("{:.0}", jiff::Timestamp::try_from(now).unwrap());
     let key = json!({"format": "uuid7", "not_before": not_before});
     let running = start(&service, &scratch, &postgres.url(), key).await;
     assert!(saved.send(&running).await.replays(&first));

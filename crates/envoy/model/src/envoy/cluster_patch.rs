@@ -8,11 +8,11 @@ use super::retry_guard::is_guarded;
 use super::route_retries::GuardGap;
 
 /// The settings with which a cluster may not count the bytes that it has sent.
-pub(crate) const UNCOUNTED: [&str; 2] = ["http3_protocol_options", "upstream_config"];
+pub const UNCOUNTED: [&str; 2] = ["http3_protocol_options", "upstream_config"];
 
 /// Returns why the guard may not cover a cluster into which a patch puts this value, if there is a
 /// reason.
-pub(crate) fn patched_cluster_gap(value: &Node) -> Option<GuardGap> {
+pub fn patched_cluster_gap(value: &Node) -> Option<GuardGap> {
     let replaces_guard = value.any(&|options| {
         let filters = HttpFilter::list(options);
         !filters.is_empty() && !is_guarded(&filters)
@@ -26,7 +26,7 @@ pub(crate) fn patched_cluster_gap(value: &Node) -> Option<GuardGap> {
 }
 
 /// Like [`patched_cluster_gap`], for the place at which a JSON patch changes a cluster.
-pub(crate) fn patched_path_gap(path: &str) -> Option<GuardGap> {
+pub fn patched_path_gap(path: &str) -> Option<GuardGap> {
     let has_field = |name: &str| path.contains(name) || path.contains(&camel_case(name));
 
     if has_field("http_filters") {

@@ -17,7 +17,7 @@ pub fn contains_grpc_lua(node: &Node) -> bool {
 
 /// Removes Lua's comments. One begins with `--` and ends with its line, or it is in long brackets:
 /// `--[[ … ]]`, `--[=[ … ]=]`.
-pub(crate) fn without_comments(mut rest: &str) -> String {
+pub fn without_comments(mut rest: &str) -> String {
     let mut code = String::new();
 
     while let Some((before, comment)) = rest.split_once("--") {

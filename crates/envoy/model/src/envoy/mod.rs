@@ -84,13 +84,13 @@ use envoy_yaml::{Node, Span};
 pub use self::address::Address;
 pub use self::bootstrap::Bootstrap;
 pub use self::cluster::Cluster;
-pub(crate) use self::cluster_patch::{UNCOUNTED, patched_cluster_gap, patched_path_gap};
+pub use self::cluster_patch::{UNCOUNTED, patched_cluster_gap, patched_path_gap};
 pub use self::connection_manager::ConnectionManager;
-pub(super) use self::connection_manager::stream_window;
+pub use self::connection_manager::stream_window;
 pub use self::cors::is_cors_policy;
 pub use self::filter_position::FilterPosition;
 pub use self::grpc_lua::contains_grpc_lua;
-pub(crate) use self::grpc_lua::without_comments;
+pub use self::grpc_lua::without_comments;
 pub use self::guard_need::GuardNeed;
 pub use self::handover::{Endpoint, Handovers};
 pub use self::http_filter::HttpFilter;
@@ -103,7 +103,7 @@ pub use self::module::{ModuleLocation, ModuleSettings};
 pub use self::moves::MoveTo;
 pub use self::overload::OverloadManager;
 pub use self::redis::{DataSource, RedisProxy};
-pub(crate) use self::retry_fields::RETRY_HEADER_WORDS;
+pub use self::retry_fields::RETRY_HEADER_WORDS;
 pub use self::retry_fields::{RETRY_FIELDS, RetryFields};
 pub use self::retry_guard::names_retry_header;
 pub use self::retry_guard::{Guard, RetryControl};
@@ -196,7 +196,7 @@ pub fn find_all<'m, T>(
 }
 
 /// The settings among `names` that are switched on, with their lines.
-pub(crate) fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static str, Span)> {
+pub fn enabled_settings(node: &Node, names: &[&'static str]) -> Vec<(&'static str, Span)> {
     let mut enabled = Vec::new();
 
     for name in names {

@@ -21,7 +21,7 @@ pub const RETRY_FIELDS: RetryFields<&str, &str> = RetryFields {
 };
 
 /// An `x-envoy-*` header with one of these in its name steers retries.
-pub(crate) const RETRY_HEADER_WORDS: [&str; 2] = ["retr", "per-try"];
+pub const RETRY_HEADER_WORDS: [&str; 2] = ["retr", "per-try"];
 
 pub(super) fn is_retry_header(name: &str) -> bool {
     let name = name.to_ascii_lowercase();

@@ -3,7 +3,7 @@
 
 use envoy_templates::blocks::{GuardFilter, RetryGuard};
 use envoy_yaml::Node;
-use idempotency::http::retry_guard::{CLAIMED_STATE, MAX_RETRIES_HEADER};
+use idempotency::http::retry_guard::{CLAIMED_STATE, MAX_RETRIES_HEADER, NAMESPACE};
 use serde_json::json;
 
 use super::connection_manager::ConnectionManager;

@@ -12,7 +12,6 @@
 //! route with any difference run inline, and `validate` reports them.
 
 mod access_log;
-mod chart;
 mod choice;
 mod detours;
 mod difference;
@@ -24,26 +23,22 @@ mod header_origin;
 mod header_setter;
 mod jwt_rules;
 mod lua_writes;
-mod mesh;
-pub mod mesh_table;
 mod rate_limit;
 mod reader;
 pub mod remedy;
 mod request_changes;
 mod routes;
 pub mod table;
-mod texts;
+pub mod texts;
 mod token_demand;
 
 use envoy_yaml::Manifest;
 
-pub use self::chart::chart_lists;
 pub use self::detours::Detours;
 pub use self::difference::{Difference, Verdict};
 pub use self::effects::{Area, Change, Effects};
 pub use self::gap::Gap;
 pub use self::header_origin::{HeaderOrigin, PrecedingFilters};
-pub use self::mesh::unknown_commands;
 pub use self::rate_limit::is_movable_limit;
 use self::reader::{Reader, Side};
 pub use self::routes::RouteChecker;

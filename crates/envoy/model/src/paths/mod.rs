@@ -11,7 +11,6 @@ pub mod cluster_choice;
 pub mod combinations;
 pub mod first_match;
 pub mod keyed;
-mod mesh_match;
 pub(crate) mod outline;
 pub mod overlap;
 pub mod path_set;

@@ -9,9 +9,7 @@ use envoy_model::envoy::{RETRY_FIELDS, RetryFields};
 use envoy_yaml::{ENVOY_FIELDS, FieldType, spells_field};
 use testkit::files::{files, project, read};
 
-const READERS: [&str; 3] = ["model", "lint", "insert"];
-/// These read the resources of a mesh, which Kubernetes takes in one spelling only.
-const MESH_FOLDERS: [&str; 4] = ["gateway", "istio", "kubernetes", "mesh"];
+const READERS: [&str; 3] = ["envoy/model", "setup/check", "setup/add-filter"];
 
 const BOOLEAN_READS: [&str; 3] = [".flag(", "is_true", "as_bool"];
 const LIST_READS: [&str; 4] = [".list(", ".list_at(", ".items()", "Node::items"];
@@ -250,21 +248,15 @@ fn literals(code: &str) -> impl Iterator<Item = &str> {
 
 fn sources() -> Vec<Source> {
     let crates = project("crates");
-    let is_of_mesh = |path: &Path| {
-        path.iter()
-            .any(|part| MESH_FOLDERS.iter().any(|name| part == *name))
-    };
 
     let mut sources = Vec::new();
     for reader in READERS {
         for path in files(crates.join(reader).join("src"), "rs") {
             let name = path.strip_prefix(&crates).unwrap();
-            if !is_of_mesh(name) {
-                sources.push(Source {
-                    name: name.display().to_string(),
-                    code: read(&path),
-                });
-            }
+            sources.push(Source {
+                name: name.display().to_string(),
+                code: read(&path),
+            });
         }
     }
 

@@ -80,7 +80,11 @@ impl Check {
 
     fn run_with(self, print: fn(&Validation) -> String) -> Checked {
         enter_project_root();
-        let (code, out) = match validate(&self.options) {
+        let (code, out) = match validate(
+            &self.options,
+            &mut |_, _| None,
+            idempotency_check_mesh::check,
+        ) {
             Ok(validation) => (i32::from(!validation.has_passed()), print(&validation)),
             Err(error) => (2, format!("{error}\n")),
         };

@@ -37,7 +37,7 @@ pub fn plan(running: &Split, new: Cut) -> Result<Swap, String> {
     let changes = change::compare(before, after);
     let covers_less = changes
         .iter()
-        .any(|change| change.kind == change::PartKind::Coverage);
+        .any(|change| change.kind == change::ChangeKind::Coverage);
     check_steps_between(old, &new, covers_less)?;
 
     // The listeners are equal and name each file, so the parts come in pairs.

@@ -39,7 +39,7 @@ pub struct OwnEnvoyArgs {
     ///
     /// Without this option, other requests get only 5 seconds once no payment runs. With it, they get
     /// the whole time, so an event stream that never ends holds up the stop.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = OWN_ENVOY)]
+    #[arg(long, value_name = "DURATION", value_parser = idempotency_settings::parse_duration_or_zero, help_heading = OWN_ENVOY)]
     drain_timeout: Option<Duration>,
     /// Further arguments for Envoy, such as `-- --concurrency 2`.
     #[arg(last = true, value_name = "ENVOY_ARGUMENT", help_heading = OWN_ENVOY, hide_short_help = true)]

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use envoy_mesh::kubernetes::Resource;
 use envoy_model::envoy::spelling::{as_in_dump, with_proto_names};
 use envoy_model::envoy::{
     Cluster, ConnectionManager, Listener, ModuleSettings, RouteCondition, RouteTable,
 };
-use envoy_model::kubernetes::Resource;
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_model::paths::route_table;
 use envoy_yaml::{Filter, Host, Manifest, Node, filter_name, namespace};

@@ -4,9 +4,9 @@
 
 use std::collections::HashMap;
 
+use envoy_mesh::istio::{ConfigPatch, EnvoyFilter};
+use envoy_mesh::kubernetes::{Resource, resources};
 use envoy_model::envoy::ConnectionManager;
-use envoy_model::istio::{ConfigPatch, EnvoyFilter};
-use envoy_model::kubernetes::{Resource, resources};
 use envoy_yaml::{Filter, Group, Host, Manifest, Set, Span, namespace};
 
 use crate::codes::Code;

@@ -1,9 +1,9 @@
 //! Checks that Envoy's buffers hold the largest request that a rule reads.
 
+use envoy_mesh::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
+use envoy_mesh::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
+use envoy_mesh::kubernetes::{Resource, ResourceKind as _};
 use envoy_model::envoy::{BUFFER, ConnectionManager, Field, RouteLevel, RouteTable, WINDOW};
-use envoy_model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
-use envoy_model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
-use envoy_model::kubernetes::{Resource, ResourceKind as _};
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_model::paths::route_table;
 use envoy_yaml::{Filter, Host, Manifest, Node, NodeAtPath, Span};

@@ -1,8 +1,8 @@
 //! Checks the filter's loading options, connection manager and listener.
 
+use envoy_mesh::gateway::EnvoyPatchPolicy;
+use envoy_mesh::kubernetes::resources;
 use envoy_model::envoy::{ConnectionManager, Field, FilterPosition, HttpFilter, ModuleSettings};
-use envoy_model::gateway::EnvoyPatchPolicy;
-use envoy_model::kubernetes::resources;
 use envoy_model::meaning::Detours;
 use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};

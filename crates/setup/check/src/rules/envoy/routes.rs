@@ -1,7 +1,7 @@
 //! Checks the routes that covered requests take.
 
+use envoy_mesh::istio::{PatchContent, PatchedProxies, PatchedProxy};
 use envoy_model::envoy::{Cluster, ConnectionManager, GuardNeed, HttpFilter, Route, RouteTable};
-use envoy_model::istio::{PatchContent, PatchedProxies, PatchedProxy};
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_model::paths::route_table::{self, VisitedRoute};
 use envoy_yaml::{Chain, Filter, Manifest, NodeAtPath};

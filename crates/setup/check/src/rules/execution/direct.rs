@@ -4,13 +4,13 @@
 //! A direct execution (`detached_direct`) is sent by the filter straight to the route's cluster,
 //! past later filters and the route's own settings.
 
+use envoy_mesh::gateway::HttpRoute;
+use envoy_mesh::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
+use envoy_mesh::kubernetes::{Resource, ResourceKind as _};
 use envoy_model::envoy::{
     Cluster, ConnectionManager, Destination, Field, FilterPosition, HttpFilter, MoveTo, Route,
     RouteAction, RouteTable,
 };
-use envoy_model::gateway::HttpRoute;
-use envoy_model::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
-use envoy_model::kubernetes::{Resource, ResourceKind as _};
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_model::paths::route_table;
 use envoy_yaml::{Filter, Host, Manifest, NodeAtPath, Span};
@@ -20,7 +20,7 @@ use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy::client_choices::WITHOUT_PREFIX;
 use crate::rules::envoy::reroute::{self, Rerouting};
-use crate::rules::mesh::matches::{http_rule_may_take, istio_route_may_take};
+use envoy_mesh::entries::{http_rule_may_take, istio_route_may_take};
 
 const USE_LISTENER: &str = "use \"execution\": \"detached\", whose listener has the routes, or move a header change \
     into a header_mutation filter in front. You can remove it only if no request of this route needs it";

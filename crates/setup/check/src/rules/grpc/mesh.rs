@@ -3,10 +3,10 @@
 
 use std::cmp::Ordering;
 
+use envoy_mesh::gateway::{EnvoyExtensionPolicy, ExtensionList, ProxySettings};
+use envoy_mesh::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, TrafficExtension};
+use envoy_mesh::kubernetes::{Resource, resources};
 use envoy_model::envoy::contains_grpc_lua;
-use envoy_model::gateway::{EnvoyExtensionPolicy, ExtensionList, ProxySettings};
-use envoy_model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, TrafficExtension};
-use envoy_model::kubernetes::{Resource, resources};
 use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::Config;
 

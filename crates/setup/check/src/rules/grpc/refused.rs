@@ -1,6 +1,6 @@
 //! Finds rules that refuse gRPC although the configuration around them is set up for gRPC.
 
-use envoy_model::entries::ANY_METHOD;
+use envoy_mesh::entries::ANY_METHOD;
 use envoy_model::envoy::{Cluster, FilterPosition, Route, RouteTable};
 use envoy_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use envoy_model::paths::route_table;

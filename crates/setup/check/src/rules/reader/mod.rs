@@ -10,8 +10,8 @@ mod position;
 
 use std::collections::BTreeSet;
 
+use envoy_mesh::kubernetes::Resource;
 use envoy_model::envoy::FilterPosition;
-use envoy_model::kubernetes::Resource;
 use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::{BodyFrom, Config};
 

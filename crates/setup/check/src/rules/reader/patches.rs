@@ -1,7 +1,7 @@
 //! Compares a reader and a filter that the patches of Istio's `EnvoyFilter`s insert.
 
-use envoy_model::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, Selection};
-use envoy_model::kubernetes::resources;
+use envoy_mesh::istio::{ConfigPatch, EnvoyFilter, Extension, Operation, Selection};
+use envoy_mesh::kubernetes::resources;
 use envoy_yaml::{Filter, Manifest, Node};
 
 use super::between::{Between, Effect};

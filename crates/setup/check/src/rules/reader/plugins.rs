@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use envoy_model::gateway::{EnvoyExtensionPolicy, ExtensionList};
-use envoy_model::istio::{Extension, TrafficExtension, WasmPlugin};
-use envoy_model::kubernetes::resources;
+use envoy_mesh::gateway::{EnvoyExtensionPolicy, ExtensionList};
+use envoy_mesh::istio::{Extension, TrafficExtension, WasmPlugin};
+use envoy_mesh::kubernetes::resources;
 use envoy_yaml::{Filter, Manifest};
 
 use super::between::Between;

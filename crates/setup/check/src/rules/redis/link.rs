@@ -8,9 +8,9 @@ use envoy_model::envoy::{Address, Cluster, Listener, RedisProxy};
 use envoy_yaml::{Filter, Host, Manifest, Span};
 use idempotency::config::RedisConfig;
 
+use super::mesh_cluster;
 use crate::codes::Code;
 use crate::report::Report;
-use crate::rules::mesh::names;
 use crate::spelling::did_you_mean;
 
 const SEE: &str =
@@ -43,9 +43,9 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
     }
 
     let Some(cluster) = Cluster::named(manifest, &redis.cluster) else {
-        if !names::check_cluster(manifest, filter, redis, at, report) {
+        if !mesh_cluster::check_cluster(manifest, filter, redis, at, report) {
             let advice = match filter.host {
-                Host::Istio | Host::EnvoyGateway => names::USE_SERVICE,
+                Host::Istio | Host::EnvoyGateway => mesh_cluster::USE_SERVICE,
                 Host::None | Host::Envoy => SEE,
             };
             report_missing_cluster(manifest, redis, at, advice, report);

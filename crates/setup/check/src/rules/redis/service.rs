@@ -1,16 +1,16 @@
 //! Checks the way to the store service, and its token.
 
+use envoy_mesh::gateway::backend_service;
+use envoy_mesh::istio::{DestinationRule, parse_outbound_cluster};
+use envoy_mesh::kubernetes::{Service, ServicePort, resources};
 use envoy_model::envoy::{Cluster, ModuleSettings};
-use envoy_model::gateway::backend_service;
-use envoy_model::istio::{DestinationRule, parse_outbound_cluster};
-use envoy_model::kubernetes::{Service, ServicePort, resources};
 use envoy_yaml::{Filter, Host, Manifest};
 use idempotency::config::{RedisConfig, ServiceConfig};
 
 use super::link;
+use super::mesh_cluster;
 use crate::codes::Code;
 use crate::report::Report;
-use crate::rules::mesh::names as mesh;
 
 const HTTP2: Code = Code::StoreServiceHttp2;
 const SEE: &str = "name an HTTP/2 cluster that leads to `idempotency serve-store`: see docs/deploy/store-service.md";
@@ -47,7 +47,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, redis: &RedisConfig, report: 
         ),
         Some(_) => {}
         // The guard reports a wrong name itself, and is true if the name is meant for the mesh.
-        None if mesh::check_cluster(manifest, filter, redis, at, report) => {
+        None if mesh_cluster::check_cluster(manifest, filter, redis, at, report) => {
             check_port(manifest, name, report)
         }
         None => link::report_missing_cluster(manifest, redis, at, SEE, report),
