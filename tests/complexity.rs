@@ -554,7 +554,7 @@ fn a_configuration_as_a_protobuf_struct() {
     // Each member is unknown, and gives an error.
     let tree = |size: usize| {
         let value = |at: usize| prost_types::Value {
-            kind: Some(prost_types::value::BodyFormat::NumberValue(f64::from(
+            kind: Some(prost_types::value::Kind::NumberValue(f64::from(
                 u32::try_from(at).unwrap(),
             ))),
         };

@@ -2,7 +2,7 @@
 //! other in a circle.
 //!
 //! The tests read the imports from the source text, and the crates' dependencies from Cargo. The
-//! core is the root package, `src/`. A wing is a group of crates, as `docs/dev/architecture.md`
+//! core is the root package, `src/`. A wing is a folder of `crates/`, as `docs/dev/architecture.md`
 //! shows them.
 
 #![allow(
@@ -33,25 +33,29 @@ const LAYERS: &[&str] = &[
 /// The folders of `crates/`, from the bottom up. A crate may depend only on the core, and on those
 /// before it.
 const CRATES: &[&str] = &[
-    "envoy-templates",
-    "transport",
-    "manifest",
-    "model",
-    "grpc",
-    "redis-client",
-    "native-store",
-    "native",
-    "sql-store",
-    "store-service",
-    "verify",
-    "records",
-    "settle",
-    "options",
-    "admin",
-    "console",
-    "lint",
-    "insert",
-    "runner",
+    "store/transport",
+    "store/redis",
+    "store/sql",
+    "store/service",
+    "envoy/templates",
+    "envoy/yaml",
+    "envoy/model",
+    "envoy/mesh",
+    "envoy/admin",
+    "native/table",
+    "native/module",
+    "operate/grpc",
+    "operate/verify",
+    "operate/records",
+    "operate/settle",
+    "operate/console",
+    "setup/explain",
+    "setup/settings",
+    "setup/check",
+    "setup/check-mesh",
+    "setup/add-filter",
+    "setup/protect",
+    "setup/run",
     "cli",
 ];
 
@@ -61,44 +65,23 @@ const SUBCOMMAND_MODULES: usize = 21;
 
 const ARCHITECTURE: &str = "docs/dev/architecture.md";
 
-/// Each wing by its ID in the picture of [`ARCHITECTURE`], with its crates from the top down.
-const WINGS: &[(&str, &[&str])] = &[
-    ("running", &["runner", "admin", "options"]),
-    (
-        "files",
-        &["insert", "lint", "model", "manifest", "envoy-templates"],
-    ),
-    ("operating", &["console", "settle", "records"]),
-    ("native", &["native", "native-store"]),
-    (
-        "stores",
-        &["store-service", "sql-store", "redis-client", "transport"],
-    ),
-];
-
-/// The crates that are in no wing. Each is a part of the picture by itself.
-const BESIDE_THE_WINGS: &[&str] = &["cli", "verify", "grpc"];
-
-/// Which part of the picture uses which. `cli` may use all of them.
+/// Which folder of `crates/` uses which. `cli` may use all of them.
 const ARROWS: &[(&str, &str)] = &[
-    ("running", "files"),
-    ("running", "operating"),
-    ("running", "stores"),
-    ("operating", "stores"),
-    ("operating", "grpc"),
-    ("native", "stores"),
-    ("verify", "stores"),
-    ("verify", "grpc"),
+    ("setup", "operate"),
+    ("setup", "envoy"),
+    ("setup", "store"),
+    ("operate", "store"),
+    ("native", "store"),
 ];
 
 /// The dependencies of one crate on another for which the picture has no arrow.
 const EXCEPTIONS: &[(&str, &str)] = &[
-    // `RedisUrl`: `--against` must take a URL for the same server as the client does.
-    ("lint", "redis-client"),
     // `text::decode`: passwords and configurations become text in the same way.
-    ("manifest", "transport"),
+    ("envoy/yaml", "store/transport"),
+    // `http::client`: every HTTP client has the same proxies and certificates.
+    ("envoy/admin", "store/transport"),
     // `File` and `limits`: all that the command reads from a user has the same bounds and errors.
-    ("verify", "manifest"),
+    ("operate/verify", "envoy/yaml"),
 ];
 
 /// A path from the crate's root, such as `["store", "redis"]`.
@@ -209,7 +192,7 @@ fn every_crate_ships_and_depends_only_on_those_below_it() {
     assert_eq!(found, all);
 
     // The command and the native module ship, and with them all that they use.
-    let mut shipped = BTreeSet::from(["cli", "native"]);
+    let mut shipped = BTreeSet::from(["cli", "native/module"]);
     for (name, dependencies) in &crates {
         for dependency in dependencies {
             assert!(
@@ -221,23 +204,6 @@ fn every_crate_ships_and_depends_only_on_those_below_it() {
     }
 
     assert_eq!(shipped, all);
-}
-
-#[test]
-fn every_crate_is_in_one_wing_or_beside_them() {
-    let mut placed = BESIDE_THE_WINGS.to_vec();
-    for &(wing, crates) in WINGS {
-        let is_top_down =
-            crates.is_sorted_by(|upper, lower| crate_height(upper) > crate_height(lower));
-        assert!(is_top_down, "{wing} has another order than the layers");
-        placed.extend_from_slice(crates);
-    }
-
-    let mut all = CRATES.to_vec();
-    all.sort_unstable();
-    placed.sort_unstable();
-
-    assert_eq!(placed, all);
 }
 
 #[test]
@@ -271,12 +237,13 @@ fn the_first_picture_of_the_architecture_shows_these_wings_and_arrows() {
     let page = read(ARCHITECTURE);
     let (_, rest) = page.split_once("```mermaid").unwrap();
     let (picture, _) = rest.split_once("```").unwrap();
-    // A part of the picture is a line such as `ID["<b>title</b><br>label"]`.
-    let node = Regex::new(r#"(?m)^ +(\w+)\["<b>.*</b><br>(.*)"\]$"#).unwrap();
+    // A part of the picture is a line such as `ID["<b>crates/ID/</b><br>label"]`.
+    let node = Regex::new(r#"(?m)^ +(\w+)\["<b>crates/(\w+)/</b><br>(.*)"\]$"#).unwrap();
 
     let mut labels = BTreeMap::new();
     for found in node.captures_iter(picture) {
-        let (_, [id, label]) = found.extract();
+        let (_, [id, folder, label]) = found.extract();
+        assert_eq!(id, folder);
         labels.insert(id, label);
     }
 
@@ -288,14 +255,18 @@ fn the_first_picture_of_the_architecture_shows_these_wings_and_arrows() {
 
     let parts: BTreeSet<&str> = CRATES.iter().copied().map(part_of).collect();
     assert_eq!(labels.keys().copied().collect::<BTreeSet<_>>(), parts);
-    for &(wing, crates) in WINGS {
+    for wing in parts.into_iter().filter(|part| *part != "cli") {
+        let top_down = CRATES.iter().rev();
+        let crates: Vec<&str> = top_down
+            .filter_map(|name| name.strip_prefix(wing)?.strip_prefix('/'))
+            .collect();
         assert_eq!(labels[wing], crates.join(", "), "{wing}");
     }
     assert_eq!(arrows, ARROWS.iter().copied().collect());
 }
 
 #[test]
-fn the_linter_and_insert_build_without_database_clients() {
+fn check_and_add_filter_build_without_database_clients() {
     let printed = process::run(
         Command::new(env!("CARGO"))
             .args(["tree", "--offline", "--edges", "normal", "--prefix", "none"])
@@ -363,15 +334,9 @@ fn crate_height(name: &str) -> usize {
         .unwrap_or_else(|| panic!("{name} is in no layer"))
 }
 
-/// The wing of a crate, or the crate itself if it stands beside the wings.
+/// The wing of a crate, or `cli`.
 fn part_of(name: &str) -> &str {
-    for &(wing, crates) in WINGS {
-        if crates.contains(&name) {
-            return wing;
-        }
-    }
-
-    name
+    name.split_once('/').map_or(name, |(wing, _)| wing)
 }
 
 /// Describes the imports that form circles, or lead from one circle to another. It is empty if

@@ -10,16 +10,14 @@
 )]
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use testkit::files::{files, project, read};
 use testkit::process::run;
 
-fn write_program(path: &Path, script: &str) {
-    std::fs::write(path, format!("#!/bin/sh\n{script}\n")).unwrap();
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+fn write_script(path: &Path, script: &str) {
+    testkit::files::write_program(path, &format!("#!/bin/sh\n{script}\n"));
 }
 
 #[test]
@@ -83,7 +81,7 @@ fn make_names_all_missing_programs_before_it_builds_anything() {
 fn on_another_system_make_says_that_it_needs_linux() {
     // A `uname` that says Darwin comes first in the search path.
     let bin = tempfile::tempdir().unwrap();
-    write_program(&bin.path().join("uname"), "echo Darwin");
+    write_script(&bin.path().join("uname"), "echo Darwin");
     let search_path = std::env::var("PATH").unwrap();
 
     let ended = Command::new("make")
@@ -117,8 +115,8 @@ if "install" in sys.argv:
         .arg(project("scripts"))
         .arg(root));
     std::fs::write(root.join("pip.py"), PIP).unwrap();
-    write_program(&root.join("func-e"), "exit 1");
-    write_program(
+    write_script(&root.join("func-e"), "exit 1");
+    write_script(
         &root.join("python3"),
         r#"PATH=${PATH#*:} python3 "$@" && case "$*" in *'pip install'*) exit 1 ;; esac"#,
     );

@@ -2,11 +2,12 @@
 
 # With one selection of packages and features, Cargo compiles each dependency once for all tests.
 WORKSPACE := --locked --workspace --features idempotency-native/test-hooks
-# A developer's own store and secrets must not reach a command that a test starts.
+# A developer's own store and secrets must not reach a script or a library in a test.
 WITHOUT_OWN_STORE := env $(addprefix -u ,IDEMPOTENCY_STORE_URL IDEMPOTENCY_REDIS_URL IDEMPOTENCY_STORE_TOKEN REDIS_PASSWORD PGPASSWORD)
 CARGO_TEST := $(WITHOUT_OWN_STORE) cargo test $(WORKSPACE)
 
-# The test targets that need neither Envoy nor the CLI, and those of `make test`.
+# The test targets that need neither Envoy nor the CLI, and those of `make test`, which needs no cargo-nextest. The later
+# tiers are profiles in .config/nextest.toml.
 LIBRARY_TESTS := complexity config corpus deploy documents layers observability project redis_store store_contract worker \
     grpc transport settings check add_filter yaml verify table redis replicas service sql_contract
 FIRST_TESTS := $(LIBRARY_TESTS) guarantees released
@@ -150,40 +151,28 @@ on-precompiled: NEXTEST_THREADS = $$(($(RUST_TEST_THREADS) + 1))
 
 .PHONY: on-precompiled
 on-precompiled: setup setup-prometheus build-test-hooks build-tests
-	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) $(NEXTEST) --profile precompiled -E '($(NOT_FIRST)) & not ($(ON_UNCHANGED_ENVOY) | $(LONGEST))'
+	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) $(NEXTEST) --profile precompiled -E '$(NOT_FIRST)'
 
 .PHONY: on-unchanged-envoy
 on-unchanged-envoy: setup setup-prometheus build-test-hooks build-tests
-	$(WITH_NATIVE_HOOKS) $(NEXTEST) -E '$(ON_UNCHANGED_ENVOY)'
-
-# Where V8's compiler matters.
-ON_UNCHANGED_ENVOY := (binary(=mesh) & not test(/^(backstop|losses)::/)) | (binary(=e2e) & test(/^overload::/))
-
-# The largest sizes, and the histories but for that of SQLite. With them, `.ci/run` would take too long on two cores.
-LONGEST := test(longest::)
+	$(WITH_NATIVE_HOOKS) $(NEXTEST) --profile unchanged-envoy
 
 # The longest tests, and some tests again: behind a body reader, on the native module, on both builds at once, and on an unchanged Envoy.
 .PHONY: test-repeats
 test-repeats: repeat-tools e2e-reader repeat-on-native
-	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) $(NEXTEST) --profile precompiled -E '$(LONGEST)'
+	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) $(NEXTEST) --profile longest
 	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- overload:: --test-threads 1
-	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test released
-	$(WITH_NATIVE_HOOKS) $(CARGO_TEST) --test e2e --test main -- --skip postgres:: exchanges::requests:: failures::outcomes:: failures::guarantees:: \
-	    shipped_configurations:: redis_pair::both_builds:: run:: install:: under_run:: databases::sqlite::
+	$(WITH_NATIVE_HOOKS) $(NEXTEST) --profile repeat-unchanged
 
 .PHONY: e2e-reader
 e2e-reader: setup redis-tools build build-test-hooks
-	IDEMPOTENCY_BODY=reader $(CARGO_TEST) --test e2e -- exchanges::requests:: exchanges::bad_input::random:: execution::direct::
+	IDEMPOTENCY_BODY=reader $(NEXTEST) --profile repeat-reader
 	IDEMPOTENCY_BODY=reader-apart $(CARGO_TEST) --test e2e -- chaos::storms::
 
 .PHONY: repeat-on-native
 repeat-on-native: setup redis-tools build-test-hooks build-tests
-	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test e2e -- $(SKIP_WASM_ONLY) \
-	    requests:: outcomes:: fidelity:: bad_input:: not_processed:: redis_faults:: compact_records:: lifecycle:: detached:: detached_equivalence:: grpc:: recipes::apis:: \
-	    recipes::mcp:: any_size:: changed_routes:: event_streams:: exchanges::neighbours:: timeout_handlers:: also_native::
-	$(WITH_NATIVE_HOOKS) IDEMPOTENCY_HOST=native $(CARGO_TEST) --test main -- shadow::envoys::also_native:: shadow::predictions::also_native::
-	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=mixed $(CARGO_TEST) --test e2e --test main -- \
-	    both_builds:: records::envoy::
+	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=native $(NEXTEST) --profile repeat-native
+	$(WITH_NATIVE_HOOKS) $(WITH_PRECOMPILED_HOOKS) IDEMPOTENCY_HOST=mixed $(NEXTEST) --profile repeat-mixed
 
 # Build target/test-hooks/idempotency.wasm: the filter with fault injection.
 .PHONY: build-test-hooks

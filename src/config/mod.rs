@@ -53,7 +53,7 @@ pub use settings::{
     WhenFull,
 };
 pub use statuses::{StatusMeaning, StatusRules};
-pub use template::RefusalValues;
+pub use template::{RefusalValues, is_placeholder};
 
 // These are public only for the command, the native module and the tests.
 #[doc(hidden)]
@@ -74,7 +74,6 @@ pub use self::{
     refusals::{REFUSAL_KINDS, RefusalClass},
     regex_set::RegexSet,
     settings::{DEFAULT_KEY_PREFIX, QUOTA_BYTES, QUOTA_RECORDS, SQL_STORE_TIMEOUT, settings},
-    warnings::buffer_warning,
 };
 #[doc(hidden)]
 pub use crate::http::protocol::SAFE_METHODS;

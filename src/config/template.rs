@@ -65,6 +65,12 @@ const PLACEHOLDERS: [(&str, Placeholder); 9] = [
     ("jsonrpc_id", Placeholder::JsonRpcId),
 ];
 
+/// Whether the filter fills this name into the body of a refusal.
+#[must_use]
+pub fn is_placeholder(name: &str) -> bool {
+    PLACEHOLDERS.iter().any(|(known, _)| *known == name)
+}
+
 impl Template {
     /// Writes the JSON with each placeholder filled in. One without a value is `null` on its own,
     /// and empty inside a longer string.

@@ -33,13 +33,20 @@ const SIGNIFICANT_FIELDS: [&[u8]; 6] = [
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The warning about a `max_request_body_bytes` at `path` that exceeds Envoy's default buffer.
-#[must_use]
-pub fn buffer_warning(path: &str) -> ConfigWarning {
+fn buffer_warning(path: &str) -> ConfigWarning {
     let message = "Envoy holds 1 MiB of a request by default: raise per_connection_buffer_limit_bytes, \
                    or request_body_buffer_limit of the route, above this value";
     ConfigWarning {
         path: path.to_owned(),
         message: message.to_owned(),
+    }
+}
+
+impl ConfigWarning {
+    /// Whether it only asks for a larger buffer in Envoy.
+    #[must_use]
+    pub fn is_about_envoy_buffer(&self) -> bool {
+        *self == buffer_warning(&self.path)
     }
 }
 

@@ -9,7 +9,6 @@ use testkit::files::{project, read};
 fn the_archive_has_each_file_that_a_guide_installs_or_copies() {
     let archive = write_manual();
     let guides = [
-        "deploy/envoy.md",
         "deploy/envoy-gateway.md",
         "deploy/istio.md",
         "deploy/run.md",

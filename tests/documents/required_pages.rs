@@ -13,11 +13,10 @@ const SHARED_PAGES: [&str; 8] = [
     "docs/guides/clients.md",
     "docs/operate/monitor.md",
 ];
-const SETUP_GUIDES: [&[&str]; 4] = [
+const SETUP_GUIDES: [&[&str]; 3] = [
     &["docs/deploy/envoy.md"],
     &["docs/deploy/istio.md", "docs/deploy/kubernetes.md"],
     &["docs/deploy/envoy-gateway.md", "docs/deploy/kubernetes.md"],
-    &["docs/deploy/run.md"],
 ];
 const MAX_WORDS: usize = 7000;
 

@@ -31,7 +31,7 @@ class Units(NamedTuple):
     page: str
 
 
-RUN = Units("envoy-idempotency-run.service", PAGE)
+RUN = Units("envoy-idempotency-run.service", "docs/deploy/run.md")
 TWO_UNITS = Units("envoy-idempotency.service", REFERENCE)
 GENERATED = Units("idempotency.service", "deploy/run/idempotency.service")
 
@@ -47,12 +47,12 @@ def follow(machine: Machine, store: str, units: Units) -> None:
     else:
         start_postgres(machine)
 
-    machine.path(f"{FIRST_FOLDER}/envoy.yaml").write_text(block("test: save envoy.yaml"))
+    machine.path(f"{FIRST_FOLDER}/envoy.yaml").write_text(block("test/own: save envoy.yaml"))
     machine.run("chmod 600 envoy.yaml", FIRST_FOLDER)
     for script in [
         block("test: run", "> password", page=PREPARE_PAGE),
-        block(f"test/{store}: run", "idempotency init"),
-        block("test: run", "idempotency protect"),
+        block(f"test/own-{store}: run", "idempotency init"),
+        block("test/own: run", "idempotency protect"),
         block("test: run", "s/mode: shadow/mode: enforce/"),
         block("systemd: files", page=units.page),
     ]:

@@ -4,6 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use envoy_yaml::File;
+use idempotency_protect::folder::LastOutput;
 
 use crate::exit::Failure;
 use crate::output::Output;
@@ -43,7 +44,18 @@ pub fn is_for_protect() -> bool {
     path.is_file() && plugin().is_some_and(|plugin| plugin.envoy().is_some())
 }
 
-/// Whether `path` is standard input, a pipe or anything else that can't be read again.
-pub fn is_not_regular(path: &Path) -> bool {
-    path.as_os_str() == "-" || path.metadata().is_ok_and(|metadata| !metadata.is_file())
+/// Reads the output of `protect` in the current folder. `missing` is as for [`find`].
+pub fn last_output(missing: &str, output: &Output) -> Result<LastOutput, Failure> {
+    let settings = File::read(&find(missing, output)?)?;
+
+    let Some(last) = LastOutput::read_for(&settings)? else {
+        // A file that can't be parsed has its own error.
+        settings.plugin(None)?;
+        return Err(Failure::usage(format!(
+            "{missing} is missing, and {} has no section `envoy` to take it from",
+            settings.name
+        )));
+    };
+    output.warn_of(last.warning());
+    Ok(last)
 }

@@ -87,13 +87,14 @@ impl From<idempotency_settle::StartError> for Failure {
     }
 }
 
-impl From<idempotency_run::Error> for Failure {
-    fn from(error: idempotency_run::Error) -> Self {
+impl From<idempotency_protect::Error> for Failure {
+    fn from(error: idempotency_protect::Error) -> Self {
         let exit = match error.kind {
-            idempotency_run::ErrorKind::Usage => Exit::Usage,
-            idempotency_run::ErrorKind::Store => Exit::StoreUnreachable,
-            idempotency_run::ErrorKind::Refused => Exit::Refused,
-            idempotency_run::ErrorKind::Interrupted => Exit::Findings,
+            idempotency_protect::ErrorKind::Usage => Exit::Usage,
+            idempotency_protect::ErrorKind::Store => Exit::StoreUnreachable,
+            idempotency_protect::ErrorKind::Refused => Exit::Refused,
+            idempotency_protect::ErrorKind::Findings
+            | idempotency_protect::ErrorKind::Interrupted => Exit::Findings,
         };
         Self::new(exit, error.message)
     }

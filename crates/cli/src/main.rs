@@ -5,28 +5,20 @@
 //! and the other modules what several share. Libraries do the work. The core interprets
 //! settings, keys and records, so the command and the filter can't disagree.
 
-mod acceptance;
-mod capacity;
 mod commands;
 mod config_file;
 mod confirm;
-mod default_file;
 mod drain_report;
 mod exit;
-mod generated;
 mod help_groups;
-mod last_output;
+mod insertion;
 mod output;
 mod progress;
-mod protection;
 mod records;
-mod replace_file;
 mod rule_args;
-mod run_file;
-mod run_store;
-mod running;
+mod service_log;
 mod short_help;
-mod wasm;
+mod verdict;
 
 use std::process::ExitCode;
 
@@ -38,6 +30,9 @@ use crate::commands::{
     protect, resolve, run, schema, serve_store, settle, shadow, validate, verify, wait_for_proxies,
 };
 use crate::output::{Color, Output};
+
+/// The filter, built from the same source as the command (see build.rs).
+static MODULE: &[u8] = include_bytes!(env!("EMBEDDED_MODULE"));
 
 /// musl's own allocator doubles the processor time of the store service.
 #[cfg(target_env = "musl")]

@@ -59,9 +59,17 @@ pub fn files(path: impl AsRef<Path>, extension: &str) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Writes a file that can be executed.
+pub fn write_program(path: &Path, text: &str) {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    std::fs::write(path, text).unwrap();
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+}
+
 /// The sample bootstrap of the guide to one's own Envoy.
 pub fn sample_bootstrap() -> String {
-    yaml_after("docs/deploy/envoy.md", "<!-- test: save envoy.yaml -->")
+    yaml_after("docs/deploy/envoy.md", "<!-- test/own: save envoy.yaml -->")
 }
 
 /// The field `rules` with the manual's rule for payments, which is enforced.

@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use envoy_admin::Admin;
 use envoy_admin::address::Address;
-use envoy_admin::{Admin, Stats};
 use envoy_yaml::File;
 use idempotency::config::Config;
 use idempotency_console::{Listener, LoadConfig, Options, ReadStats, TRACE_ID, Token};
@@ -17,7 +17,6 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use url::Url;
 
-use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG, error_line};
 use crate::records::source::{self, ConfigChoice, Rules};
@@ -75,7 +74,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args
         .config
         .as_deref()
-        .is_some_and(config_file::is_not_regular)
+        .is_some_and(idempotency_protect::folder::is_not_regular)
     {
         return Err(Failure::usage(
             "--config: each page reads it again, so name a regular file",
@@ -153,7 +152,9 @@ async fn announce_and_wait_for_signal(url: &str, output: &Output) {
 }
 
 fn config_loader(path: PathBuf, filter: Option<String>, settings: Settings) -> LoadConfig {
-    Box::new(move || load(&path, filter.as_deref(), &settings).map_err(|failure| failure.message))
+    Box::new(move || {
+        load(&path, filter.as_deref(), &settings).map_err(|failure| failure.message.into())
+    })
 }
 
 fn load(path: &Path, filter: Option<&str>, settings: &Settings) -> Result<Config, Failure> {
@@ -185,12 +186,11 @@ fn open_audit_writer(log: Option<&Path>) -> Result<WriteAudit, Failure> {
 }
 
 fn stats_reader(address: &str) -> Result<ReadStats, Failure> {
-    let admin = Address::parse(address)
-        .map_err(str::to_owned)
-        .and_then(|address| Admin::at(&address));
-    let admin = admin.map_err(|why| Failure::usage(format!("--admin: {why}")))?;
+    let invalid = |why: &str| Failure::usage(format!("--admin: {why}"));
+    let admin = Admin::at(&Address::parse(address).map_err(invalid)?)
+        .map_err(|error| invalid(&error.message))?;
     Ok(Box::new(move || {
-        admin.try_stats("idempotency").map(Stats::into_map)
+        Ok(admin.try_stats("idempotency")?.into_map())
     }))
 }
 

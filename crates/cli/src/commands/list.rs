@@ -13,6 +13,7 @@ use idempotency_records::clock;
 use idempotency_records::record::{Found, State};
 use idempotency_records::scan::{Completed, Outline, Selection, pasted};
 use idempotency_records::seal::reveal_labels;
+use idempotency_records::sorted::{Order, Sorted};
 use idempotency_settings::parse_duration;
 use serde_json::{Value, json};
 
@@ -20,7 +21,6 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG};
 use crate::records::find::{self, HINT, Searched};
 use crate::records::scan::{self, Scanned};
-use crate::records::sorted::{Order, Sorted};
 use crate::records::source::{self, Source};
 use crate::records::{list_output, show};
 

@@ -3,13 +3,14 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
+use idempotency_protect::folder::module;
+use idempotency_protect::folder::replace_file::Staged;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+use crate::MODULE;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::replace_file::Staged;
-use crate::wasm::{self, MODULE};
 
 /// Write the Wasm module to a file, for an Envoy that you configure yourself.
 #[derive(Debug, clap::Args)]
@@ -27,7 +28,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if name == "-" {
         return print().map(|()| Exit::Ok).map_err(failed);
     }
-    wasm::stage(&args.file)
+    module::stage(MODULE, &args.file)
         .and_then(Staged::commit)
         .map_err(failed)?;
 

@@ -16,7 +16,6 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::{interval, sleep};
 
-use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::records::source::{self, ConfigChoice};
@@ -77,7 +76,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if args
         .config
         .as_deref()
-        .is_some_and(config_file::is_not_regular)
+        .is_some_and(idempotency_protect::folder::is_not_regular)
     {
         return Err(Failure::usage(
             "--config: its changes are followed, so name a regular file",
@@ -102,7 +101,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     };
     let config = file.load()?;
     if let Ok(proxy) = source.settings.proxy() {
-        endpoint.check_not(proxy.listen).map_err(invalid_url)?;
+        endpoint
+            .check_not(proxy.listen)
+            .map_err(|why| invalid_url(why.to_string()))?;
     }
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));

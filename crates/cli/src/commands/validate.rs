@@ -3,14 +3,15 @@
 use std::path::PathBuf;
 
 use envoy_yaml::File;
-use idempotency_check::{Options, Styles, allowed_by_comments, explain, validate};
+use idempotency_check::{Options, Styles, allowed_by_comments, explain};
+use idempotency_protect::commands::RunLoader;
+use idempotency_protect::commands::validate;
+use idempotency_protect::folder::LastOutput;
 use idempotency_settings::{Client, Given, Settings, StoreArgs};
 
 use crate::config_file;
 use crate::exit::{Exit, Failure};
-use crate::last_output::LastOutput;
 use crate::output::{DIM, ERROR, GOOD, Output, STRONG, WARNING};
-use crate::run_file::RunLoader;
 
 const STYLES: Styles = Styles {
     error: ERROR,
@@ -112,19 +113,19 @@ fn check_files(args: &Args, output: &Output) -> Result<Exit, Failure> {
         allow: args.allow.clone(),
         separately: args.separately,
         require_module: args.require_module,
-        // A flag replaces the store under `run`, in the old files and in the new ones.
-        compare_run_stores: (!store.is_named()).then_some(crate::run_store::compare),
     };
 
     if options.files.is_empty() {
         choose_files_of_folder(&mut options, output)?;
     }
 
+    // A flag replaces the store under `run`, in the old files and in the new ones.
+    let compares_stores = !store.is_named();
     let mut loader = RunLoader::with_store(store, &flag_settings);
     let validation = validate(
         &options,
         &mut |file, plugin| loader.complete(file, plugin),
-        idempotency_check_mesh::check,
+        compares_stores,
     )?;
 
     // These warnings are about the command line, so they are no findings that could fail a check of

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use envoy_yaml::limits::{self, Limit, MAX_VALUES};
+use idempotency_records::row::{self, GivenName, LOGGED_ID_LEN, Unreadable};
 
 use super::name::RecordName;
-use super::row::{self, GivenName, LOGGED_ID_LEN, Unreadable};
 use super::scan;
 use super::source::{Lookup, Source};
 use crate::exit::Failure;

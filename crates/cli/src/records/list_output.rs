@@ -4,11 +4,11 @@ use std::io::{self, BufWriter, Write};
 
 use idempotency_records::plain;
 use idempotency_records::record::Found;
+use idempotency_records::sorted::Sorted;
 use serde_json::{Value, json};
 
 use super::find::Searched;
 use super::show;
-use super::sorted::Sorted;
 use super::table::{Cells, Columns};
 use crate::output::Output;
 

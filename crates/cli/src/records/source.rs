@@ -7,6 +7,8 @@ use std::time::Duration;
 use envoy_yaml::File;
 use idempotency::config::{Config, ConfigWarning, DEFAULT_KEY_PREFIX, RedisConfig};
 use idempotency::record::encryption::Encryption;
+use idempotency_protect::folder::LastOutput;
+use idempotency_protect::folder::envoy_file::{self, STORE_OPTION};
 use idempotency_records::scan::bare_id;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
@@ -14,11 +16,9 @@ use idempotency_settings::{
     Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration,
 };
 
-use super::envoy_file::{self, STORE_OPTION};
 use super::name::RecordName;
 use crate::config_file;
 use crate::exit::Failure;
-use crate::last_output::LastOutput;
 use crate::output::Output;
 
 /// The way to the store, and how long to wait for it.

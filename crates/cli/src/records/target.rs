@@ -10,12 +10,12 @@ use idempotency::config::{EncryptionConfig, Mode, RedisConfig, Rule, Scope};
 use idempotency::request::key::{StoreKey, parse_key};
 use idempotency::request::scope::label;
 use idempotency_records::locate::{CallerValues, ValueKind, caller_parts, part_name};
+use idempotency_records::row::{self, GivenName, LOGGED_ID_LEN};
 use idempotency_records::scan::{Selection, pasted, shortened};
 
 use super::batch::{self, Batch};
 use super::find::HINT;
 use super::name::RecordName;
-use super::row::{self, GivenName, LOGGED_ID_LEN};
 use super::scan;
 use super::source::{ConfigChoice, Rules, Source};
 use crate::exit::Failure;

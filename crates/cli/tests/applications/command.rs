@@ -8,7 +8,7 @@ use testkit::envoy::binary;
 
 /// The command in `folder`, with nothing of the user's environment.
 pub fn command(folder: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(Cli::path());
+    let mut command = testkit::cli::command(&[]);
     command
         .args(arguments)
         .current_dir(folder)

@@ -20,14 +20,14 @@ mod terminal;
 
 use testkit::files::{files, read};
 
-/// Makes one test for each page, or for one variant of its steps, and lists the pages in `PAGES`.
+/// Makes one test for each page, or for some variants of its steps, and lists the pages in `PAGES`.
 macro_rules! pages {
-    ($($name:ident: $page:literal $(with $variant:literal)?,)*) => {
+    ($($name:ident: $page:literal $(with $($variant:literal)+)?,)*) => {
         const PAGES: &[&str] = &[$($page),*];
         $(
             #[tokio::test]
             async fn $name() {
-                reader::follow($page, &[$($variant)?]).await;
+                reader::follow($page, &[$($($variant),+)?]).await;
             }
         )*
     };
@@ -37,12 +37,13 @@ pages! {
     quick_start: "docs/start/quick-start.md",
     encryption: "docs/reference/security.md",
     envoy_gateway: "docs/deploy/kubernetes.md" with "envoy-gateway",
-    envoy_on_redis: "docs/deploy/envoy.md" with "redis",
-    envoy_on_postgres: "docs/deploy/envoy.md" with "postgres",
+    envoy_on_redis: "docs/deploy/envoy.md" with "own" "redis" "own-redis",
+    envoy_on_postgres: "docs/deploy/envoy.md" with "own" "postgres" "own-postgres",
     istio: "docs/deploy/kubernetes.md" with "istio",
     prepare: "docs/deploy/prepare.md" with "postgres",
     redis: "docs/deploy/redis.md",
-    run: "docs/deploy/run.md" with "postgres",
+    run: "docs/deploy/envoy.md" with "upstream" "postgres",
+    run_with_tls: "docs/deploy/run.md" with "upstream" "postgres",
     sql: "docs/deploy/sql.md" with "postgres",
     clients: "docs/guides/clients.md",
     grpc: "docs/guides/grpc.md",
@@ -54,8 +55,8 @@ pages! {
     resolve: "docs/operate/resolve.md",
     upgrade: "docs/operate/upgrade.md",
     checks: "docs/reference/checks.md",
-    envoy_by_hand_on_redis: "docs/reference/run.md" with "redis",
-    envoy_by_hand_on_postgres: "docs/reference/run.md" with "postgres",
+    envoy_by_hand_on_redis: "docs/reference/run.md" with "own" "redis" "own-redis",
+    envoy_by_hand_on_postgres: "docs/reference/run.md" with "own" "postgres" "own-postgres",
     keys: "docs/reference/keys.md",
     move_store: "docs/reference/move-store.md" with "postgres",
 }

@@ -78,7 +78,7 @@ impl ShopBehindEnvoy {
     }
 
     pub fn console_on(&self, redis: SocketAddr, arguments: &[&str]) -> Console {
-        let mut command = Command::new(Cli::path());
+        let mut command = testkit::cli::command(&[]);
         command.env_clear().args([
             "console",
             "--redis",

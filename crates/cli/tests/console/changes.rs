@@ -138,7 +138,7 @@ fn assert_three_audit_lines(
             .as_str()
             .unwrap()
             .parse::<jiff::Timestamp>()
-            .map(std::time::SystemTime::from)
+            .map(|time| std::time::SystemTime::try_from(time).unwrap())
             .is_ok()
     );
     assert_eq!(

@@ -251,7 +251,7 @@ async fn the_wait_understands_the_statistics_of_a_real_envoy() {
         let release = Release::install(Role::Gateway, json!({"enabled": enabled})).await;
         let proxy = release.pod().await;
 
-        let mut command = Command::new(Cli::path());
+        let mut command = testkit::cli::command(&[]);
         let timeout = if enabled { "60s" } else { "3s" };
         command.args(["wait-for-proxies", "--interval=50ms", "--timeout", timeout]);
         command.arg(proxy.admin_addr().to_string());
@@ -375,7 +375,7 @@ fn run(values: &Value, secret: &[(&str, &str)]) -> Output {
         .unwrap()
         .iter()
         .map(|argument| argument.as_str().unwrap());
-    Command::new(Cli::path())
+    testkit::cli::command(&[])
         .args(arguments)
         .env_clear()
         .current_dir(&folder)

@@ -113,7 +113,7 @@ async fn install(postgres: &Postgres, volume: &Path) -> (Site, StoreService) {
 
 /// Returns the container's command, on free ports of this machine.
 fn command_of(container: &Value, volume: &Path) -> Command {
-    let mut command = Command::new(Cli::path());
+    let mut command = testkit::cli::command(&[]);
     command.env_clear();
 
     for argument in container["args"].as_array().unwrap() {

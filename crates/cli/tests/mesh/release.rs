@@ -165,7 +165,7 @@ impl Release {
                 },
             );
 
-        let mut command = Command::new(Cli::path());
+        let mut command = testkit::cli::command(&[]);
         command.args(arguments).env_clear();
         command.envs(
             self.site

@@ -317,7 +317,7 @@ impl Container {
         let configuration = pod["metadata"]["annotations"][CONFIGURATION].as_str();
         std::fs::write(volume.path().join("records.json"), configuration.unwrap()).unwrap();
 
-        let mut command = Command::new(Cli::path());
+        let mut command = testkit::cli::command(&[]);
         for argument in arguments(pod) {
             command.arg(argument.replace("0.0.0.0:9001", "127.0.0.1:0"));
         }

@@ -35,7 +35,7 @@ fn plugin(spec: &str, rule: &str) -> String {
 fn findings(resource: &str) -> Vec<String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, resource).unwrap();
-    let mut command = Command::new(Cli::path());
+    let mut command = testkit::cli::command(&[]);
     let ended = command
         .args(["validate", "--json"])
         .arg(file.path())

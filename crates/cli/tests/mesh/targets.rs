@@ -122,7 +122,7 @@ async fn a_detached_request_keeps_the_path_that_the_policies_have_seen() {
 pub fn assert_valid(role: Role, values: &Value, flags: &[&str]) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, render(role, values)).unwrap();
-    let ended = Command::new(Cli::path())
+    let ended = testkit::cli::command(&[])
         .args(["validate", "--strict"])
         .args(flags)
         .arg(file.path())

@@ -20,19 +20,17 @@ fn it_works_with_and_without_a_line_for_the_mode() {
         let mut expected = parse_yaml(&written);
         expected["defaults"]["mode"] = "off".into();
 
-        for page in ["docs/deploy/envoy.md", "docs/deploy/run.md"] {
-            let page = read(page);
-            let is_switch = |line: &&str| line.starts_with("sed ") && line.contains(r#""off""#);
-            let switch = page.lines().find(is_switch).unwrap();
-            folder.0.put("idempotency.yaml", &written);
+        let page = read("docs/deploy/envoy.md");
+        let is_switch = |line: &&str| line.starts_with("sed ") && line.contains(r#""off""#);
+        let switch = page.lines().find(is_switch).unwrap();
+        folder.0.put("idempotency.yaml", &written);
 
-            let mut shell = Command::new("sh");
-            shell.args(["-c", switch]).current_dir(folder.0.path());
-            assert!(shell.status().unwrap().success());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", switch]).current_dir(folder.0.path());
+        assert!(shell.status().unwrap().success());
 
-            let settings = folder.text("idempotency.yaml");
-            assert_eq!(parse_yaml(&settings), expected);
-            assert_eq!(settings.matches("\n  mode:").count(), 1);
-        }
+        let settings = folder.text("idempotency.yaml");
+        assert_eq!(parse_yaml(&settings), expected);
+        assert_eq!(settings.matches("\n  mode:").count(), 1);
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::thread;
 
-use idempotency_run::control::{Control, Outcome, Request};
+use idempotency_protect::control::{Control, Outcome, Request};
 use serde_json::json;
 use testkit::cli::{Ended, run_in};
 use testkit::{PATIENCE, exit, wait_until};

@@ -48,7 +48,7 @@ fn stated_in(message: &str) -> SystemTime {
         .next()
         .unwrap()
         .parse::<jiff::Timestamp>()
-        .map(std::time::SystemTime::from)
+        .map(|time| std::time::SystemTime::try_from(time).unwrap())
         .unwrap()
 }
 
@@ -58,7 +58,7 @@ fn stated_by(audit: &Value) -> SystemTime {
         .as_str()
         .unwrap()
         .parse::<jiff::Timestamp>()
-        .map(std::time::SystemTime::from)
+        .map(|time| std::time::SystemTime::try_from(time).unwrap())
         .unwrap()
 }
 

@@ -1,9 +1,8 @@
 //! Generates docs/reference/cli.md from the command's `--help` and its manual pages.
 
 use std::path::Path;
-use std::process::Command;
 
-use testkit::cli::{Cli, listed_subcommands};
+use testkit::cli::listed_subcommands;
 
 use crate::page::{self, code_list, item, nested_item, paragraph, words};
 
@@ -85,7 +84,7 @@ fn the_page_is_current() {
 }
 
 fn output(arguments: &[&str]) -> String {
-    let output = Command::new(Cli::path())
+    let output = testkit::cli::command(&[])
         .env_clear()
         .args(arguments)
         .output()

@@ -24,9 +24,15 @@ const CHANGES: &[Change] = &[
     },
     Change {
         releases: &["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"],
-        fixtures: &["notes-read", "notes-sqlite-read", "notes-postgres-read"],
+        fixtures: &["notes-read", "notes-postgres-read"],
         facts: "another scope: ",
         reason: "`run` refuses to start with a changed scope, because retries would run again",
+    },
+    Change {
+        releases: &["0.12.0"],
+        fixtures: &["notes-sqlite-read"],
+        facts: "another scope: ",
+        reason: "`run` starts with the scope that was enforced last, because a start must not take a gateway down",
     },
 ];
 

@@ -25,7 +25,7 @@ async fn no_retry_runs_a_payment_twice_with_the_released_module() {
         ]);
 
         // Today's command writes the file, with the path of the old module.
-        let output = Command::new(Cli::path())
+        let output = testkit::cli::command(&[])
             .args([
                 "envoy-snippet",
                 "rules.json",

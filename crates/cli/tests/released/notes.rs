@@ -12,6 +12,7 @@ use std::time::SystemTime;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
+use testkit::cli::exit;
 use testkit::cli::{Running, url};
 use testkit::files::read;
 use testkit::manifests::edit;
@@ -26,6 +27,7 @@ const SINCE_0_7_0: std::ops::RangeFrom<usize> = 6..;
 
 /// Each release has more facts than this. A fixture with fewer is incomplete.
 const TOO_FEW_FACTS: usize = 10;
+const FALLBACK: &str = "Envoy has the settings that were enforced last";
 /// The rule of each recorded configuration, and the key of its payment.
 const RULES: [&str; 2] = ["stopped", "killed"];
 const CONFIG_FILE: &str = "plugin.json";
@@ -125,15 +127,21 @@ impl RunSetup {
         serving::stop(&mut run.process, "run", &mut Facts::new()).await;
     }
 
-    /// Asserts that today's `run` doesn't start with `scope` in front of `upstream`.
+    /// Asserts that today's `run` doesn't give Envoy this `scope` in front of `upstream`.
     async fn assert_scope_is_refused(&self, scope: &Value, store: &str, upstream: &FakeService) {
         self.configure("pay", scope);
-        let line = self.run_line(store, upstream);
-        let mut run = serving::start(Build::Today, self.folder.path(), &line);
+        let mut run = serving::start(
+            Build::Today,
+            self.folder.path(),
+            &self.run_line(store, upstream),
+        );
 
-        let code = run.exit_code().await;
-        assert_eq!(code, Some(exit::REFUSED), "{}", run.output());
-        assert!(run.output().contains("another scope"), "{}", run.output());
+        eventually("the start ends, or falls back", async || {
+            run.exited().is_some() || run.output().contains(FALLBACK)
+        })
+        .await;
+        assert!(run.output().contains("[changed-scope]"), "{}", run.output());
+        serving::stop(&mut run, "run", &mut Facts::new()).await;
     }
 
     /// Asserts that today's `run` starts with the changed scope in front of `upstream`, without
@@ -149,6 +157,7 @@ impl RunSetup {
         })
         .await;
         assert_eq!(upstream.executions_of("after"), 1);
+        assert!(!run.output().contains(FALLBACK), "{}", run.output());
         serving::stop(&mut run.process, "run", &mut Facts::new()).await;
     }
 
@@ -188,7 +197,7 @@ impl RunSetup {
         note.to_string()
     }
 
-    /// Starts with a changed scope. `run` must refuse, and name each recorded configuration.
+    /// Starts with a changed scope. `run` must name each recorded configuration, and keep their scope.
     async fn observe_changed_scope(
         &self,
         build: Build,
@@ -196,13 +205,30 @@ impl RunSetup {
         upstream: &FakeService,
     ) -> Facts {
         self.configure("slip", &changed_scope());
-        let mut run = serving::start(build, self.folder.path(), &self.run_line(store, upstream));
-        assert_eq!(
-            run.exit_code().await,
-            Some(exit::REFUSED),
-            "{}",
-            run.output()
-        );
+        let line = self.run_line(store, upstream);
+
+        // A shared store has only a digest of the recorded scope's constant, so no start can fall back.
+        let (mut fallen_back, mut refused);
+        let run = if store == SQLITE_FILE {
+            fallen_back = serving::start_run(build, self.folder.path(), &line).await;
+            let run = &mut fallen_back;
+            run.wait_output(FALLBACK).await;
+            for rule in RULES {
+                assert!(run.ask(&payment(rule)).await.is_replay(), "{rule}");
+                assert_eq!(upstream.executions_of(rule), 0, "{rule}");
+            }
+            &mut run.process
+        } else {
+            refused = serving::start(build, self.folder.path(), &line);
+            let run = &mut refused;
+            assert_eq!(
+                run.exit_code().await,
+                Some(exit::REFUSED),
+                "{}",
+                run.output()
+            );
+            run
+        };
 
         for rule in RULES {
             let effect = format!("requests of rule {rule} would get another scope");
@@ -210,7 +236,7 @@ impl RunSetup {
         }
 
         let mut facts = Facts::new();
-        serving::stop(&mut run, "another scope", &mut facts).await;
+        serving::stop(run, "another scope", &mut facts).await;
         facts
     }
 

@@ -1,7 +1,5 @@
 //! What `run` says when a request shows that the set-up has a flaw.
 
-use std::os::unix::fs::PermissionsExt as _;
-
 use testkit::cli::{Running, url};
 use testkit::envoy::binary;
 use testkit::scratch::Scratch;
@@ -225,11 +223,10 @@ async fn an_untrusted_proxy_is_logged_once() {
     // By default `run` trusts loopback, the only address of a test. So this wrapper of Envoy
     // replaces loopback with another network in the generated configuration.
     let script = format!(
-        "#!/bin/sh\n[ \"$1\" = --version ] || sed -i 's/127\\.0\\.0\\.0/192.0.2.0/' \"$TMPDIR\"/*/*.yaml\nexec '{}' \"$@\"\n",
+        "#!/bin/sh\n[ \"$1\" = --version ] || sed -i 's/127\\.0\\.0\\.0/192.0.2.0/' \"$TMPDIR\"/*/*.json\nexec '{}' \"$@\"\n",
         binary().display()
     );
-    let envoy = scratch.put("envoy", &script);
-    std::fs::set_permissions(&envoy, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let envoy = scratch.put_program("envoy", &script);
 
     let running = Running::start_with(&url(&service), &["--scope", "shared"], |command| {
         command.env("ENVOY_PATH", envoy);

@@ -209,7 +209,7 @@ fn init_has_no_default_scope() {
 /// The configuration that the Envoy of this `run` has.
 fn plugin(running: &Running) -> serde_json::Value {
     let folder = running.folder().unwrap();
-    let file = parse_yaml(&read(Path::new(&folder).join("filter.yaml")));
+    let file = parse_yaml(&read(Path::new(&folder).join("filter-1.json")));
     let config = &file["resources"][0]["typed_config"]["config"];
     parse_yaml(config["configuration"]["value"].as_str().unwrap())
 }

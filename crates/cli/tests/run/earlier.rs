@@ -64,6 +64,12 @@ impl Service {
         }
     }
 
+    async fn start_accepting(&self, codes: &[&str]) -> Running {
+        let mut command = self.command();
+        command.args(codes.iter().flat_map(|code| ["--allow", code]));
+        Running::from_command(command).await
+    }
+
     /// Starts `run` with these settings in its rule, and with records that are hashes.
     async fn start(&self, rule: &Value) -> Running {
         self.write(rule, &json!({ "format": "hash" }));
@@ -175,7 +181,8 @@ async fn a_breaking_change_is_reported_on_postgres_with_a_role_that_may_create_n
 
     // A role that can't write the note still reads it, and gets both warnings.
     postgres.sql("REVOKE INSERT, UPDATE ON idempotency_v1.records FROM shop");
-    let said = warnings_at_stop(shop.start(&json!({ "namespace": "new" })).await).await;
+    shop.write(&json!({ "namespace": "new" }), &json!({ "format": "hash" }));
+    let said = warnings_at_stop(shop.start_accepting(&["changed-namespace"]).await).await;
     assert!(
         said.contains(NOT_NOTED) && said.contains("another namespace"),
         "{said}"
@@ -201,7 +208,9 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
     // The next start changes two things, and is warned of each.
     let fingerprint = json!({ "fingerprint": { "headers": ["x-a"] } });
     shop.write(&fingerprint, &json!({ "key_prefix": "moved:" }));
-    let running = Running::from_command(shop.command()).await;
+    let running = shop
+        .start_accepting(&["changed-store", "changed-fingerprint"])
+        .await;
 
     let said = warnings_at_stop(running).await;
     for effect in [
@@ -232,7 +241,7 @@ async fn equal_warnings_are_grouped_in_the_text_and_not_in_json() {
     }
     shop.folder.put("idempotency.yaml", &config.to_string());
 
-    let mut as_text = command(&["run"]);
+    let mut as_text = command(&["run", "--allow", "changed-fingerprint"]);
     shop.prepare(&mut as_text);
     let running = Running::spawn(as_text).await;
     running
@@ -275,12 +284,8 @@ async fn a_rule_that_was_off_at_the_start_is_compared_when_a_reload_enforces_it(
     let running = shop.start(&json!({ "mode": "off" })).await;
     running.wait_output("no longer enforced").await;
     shop.write(&json!({ "namespace": "new" }), &json!({ "format": "hash" }));
-    running.wait_output("reloaded").await;
-    assert!(
-        warnings_at_stop(running)
-            .await
-            .contains("another namespace")
-    );
+    running.wait_output("reload_failed").await;
+    assert!(running.output().contains("another namespace"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

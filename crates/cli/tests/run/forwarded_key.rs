@@ -115,7 +115,7 @@ async fn assert_a_new_key_header_is_not_reloaded(running: &Running, scratch: &Sc
         &format!("{RULES}- {{ name: new, header: x-new }}"),
     );
     running
-        .wait_output("other headers for the key need a new Envoy")
+        .wait_output("a change of the headers for the key needs a new Envoy")
         .await;
 }
 

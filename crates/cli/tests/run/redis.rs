@@ -244,9 +244,10 @@ async fn assert_payments_run_once(running: &Running, service: &FakeService) {
 
 /// A local Redis gets 0.1 s to connect, which is too short for the remote nodes of a cluster.
 fn assert_connect_timeout_is_not_that_of_a_local_redis(running: &Running) {
-    let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
+    let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.json")).unwrap();
     assert!(
-        !bootstrap.contains("connect_timeout: 0.1s"),
+        bootstrap.contains("connect_timeout")
+            && !bootstrap.contains(r#""connect_timeout": "0.1s""#),
         "a remote node needs longer"
     );
 }

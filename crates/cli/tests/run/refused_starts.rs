@@ -1,4 +1,5 @@
-//! `run` refuses a changed scope, and a Redis that can lose records, until the user accepts them.
+//! A start gives Envoy no change that lets retries run again, and no Redis that can lose records, until
+//! the user accepts them.
 
 use std::process::Command;
 
@@ -50,6 +51,21 @@ impl Gateway {
         run.output()
     }
 
+    /// Starts with `flags`, which Envoy must not get. Returns the warning, once the payment `key` has
+    /// been replayed under the earlier settings.
+    async fn fallback(&self, flags: &str, key: &str) -> String {
+        let running = self.start(flags).await;
+        running
+            .wait_output("the settings that were enforced last")
+            .await;
+        assert!(running.ask(&payment(key)).await.is_replay());
+        assert_eq!(self.service.executions_of(key), 1);
+
+        let said = running.output();
+        stop(running).await;
+        said
+    }
+
     pub fn init(&self, options: &str) -> testkit::cli::Ended {
         let line = format!(
             "init --upstream {} {BY_ACCOUNT} {options}",
@@ -84,7 +100,7 @@ async fn assert_a_changed_scope_is_refused_until_accepted(store: &str) {
 
     // A refusal leaves no trace that would let the next start pass.
     for _ in 0..2 {
-        let said = gateway.refusal(&new).await;
+        let said = gateway.fallback(&new, "first").await;
         assert_eq!(said.matches(CHANGE).count(), 1, "{said}");
         assert!(!said.contains("namespace"), "{said}");
         assert!(said.contains("--allow changed-scope"), "{said}");
@@ -107,8 +123,10 @@ async fn assert_a_changed_scope_is_refused_until_accepted(store: &str) {
     stop(running).await;
 
     // It covers neither a further change nor the way back.
-    gateway.refusal(&format!("--scope shared {store}")).await;
-    gateway.refusal(&old).await;
+    gateway
+        .fallback(&format!("--scope shared {store}"), "second")
+        .await;
+    gateway.fallback(&old, "second").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,6 +145,64 @@ async fn a_changed_scope_is_refused_on_redis() {
 async fn a_changed_scope_is_refused_on_postgres() {
     let postgres = Postgres::start();
     assert_a_changed_scope_is_refused_until_accepted(&format!("--store {}", postgres.url())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_narrower_path_in_the_flags_keeps_the_earlier_rule() {
+    let gateway = Gateway::new().await;
+    let running = gateway.start(BY_ACCOUNT).await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    let said = gateway
+        .fallback(&format!("{BY_ACCOUNT} --path /refunds"), "first")
+        .await;
+    assert!(said.contains("--allow changed-coverage"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edit_that_hides_records_waits_for_protect_but_the_off_switch_does_not() {
+    let gateway = Gateway::new().await;
+    let write = |setting: &str| {
+        let rule = format!("{{ name: pay, scope: [{{ header: x-account-id }}], {setting} }}");
+        let settings = format!("run: {{ store: records.db }}\nrules: [{rule}]");
+        gateway.folder.put("idempotency.yaml", &settings);
+    };
+    write("mode: enforce");
+    let running = gateway.start("").await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    for edit in [
+        "namespace: other",
+        "header: x-key",
+        "match: { path: { prefix: /refunds } }",
+    ] {
+        write(edit);
+        gateway.fallback("", "first").await;
+    }
+
+    write("mode: 'off'");
+    let running = gateway.start("").await;
+    assert!(running.ask(&payment("unprotected")).await.ran());
+    assert!(running.ask(&payment("unprotected")).await.ran());
+    stop(running).await;
+
+    // The comparison is with the settings that were enforced, and not with those that were off.
+    write("namespace: other");
+    let running = gateway.start("").await;
+    run_in(gateway.folder.path(), &["protect"]).expect(1, "--allow changed-namespace");
+    assert!(running.ask(&payment("first")).await.is_replay());
+    assert_eq!(gateway.service.executions_of("first"), 1);
+
+    let accept = ["protect", "--allow", "changed-namespace"];
+    run_in(gateway.folder.path(), &accept).expect(0, "the change is live");
+    assert!(running.ask(&payment("second")).await.ran());
+    stop(running).await;
+
+    let running = gateway.start("").await;
+    assert!(running.ask(&payment("second")).await.is_replay());
+    assert_eq!(gateway.service.executions_of("second"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,6 +257,7 @@ async fn a_redis_that_can_lose_records_is_refused_at_every_start_until_accepted(
     gateway.refusal(&flags).await;
 
     // The comments that the refusal names accept it for good.
+    let gateway = Gateway::new().await;
     let settings = "rules: [{ name: pay, scope: [{ header: x-account-id }] }]";
     gateway.folder.put("idempotency.yaml", settings);
     let store = format!("--store redis://{}", redis.addr());

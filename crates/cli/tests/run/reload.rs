@@ -66,7 +66,20 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         let (key, slow) = new_payment("/pay/slow");
         running.begin(&service, &slow).await.abort();
         left.push((key, slow));
-        event_after(&running, "reloaded", || replace(text)).await;
+        if text == FIRST {
+            assert_reload_fails(&running, "rule refund: it is no longer enforced", || {
+                replace(text)
+            })
+            .await;
+            assert_eq!(running.ask(&Request::post("/refund")).await.status, 400);
+            let accept = || testkit::cli::run(&["protect", &file, "--allow", "changed-coverage"]);
+            event_after(&running, "reloaded", || {
+                drop(accept().expect(0, "the change is live"))
+            })
+            .await;
+        } else {
+            event_after(&running, "reloaded", || replace(text)).await;
+        }
     }
     let keyless = connection.send(&Request::post("/refund")).await.unwrap();
     assert_eq!(
@@ -77,13 +90,8 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
 
     assert_refund_has_its_time_limit(&running, &service).await;
 
-    // The second reload, which removed the rule `refund`, has printed a warning.
-    running
-        .wait_output("rule refund: it is no longer enforced")
-        .await;
-
     assert_wrong_files_are_refused(&running, &file, &second).await;
-    assert_a_rejection_by_envoy_keeps_the_rules(&running, &file).await;
+    assert_a_missing_module_keeps_the_rules(&running, &file, &second).await;
 
     // All records and executions have survived.
     barrier.open();
@@ -122,7 +130,7 @@ async fn assert_wrong_files_are_refused(running: &Running, file: &str, valid: &s
         (truncated, "idempotency.yaml"),
         (format!("{valid}store: {{ shared_data: {{}} }}"), "max_records would lose the records"),
         (format!("{valid}store: {{ redis: {{}} }}"), "add --redis URL"),
-        (valid.replace("45s", "45s, max_request_body_bytes: 4000000"), "restart the command"),
+        (valid.replace("45s", "45s, max_request_body_bytes: 4000000"), "restart this command"),
     ];
     for (text, reason) in rows {
         assert_reload_fails(running, reason, || std::fs::write(file, &text).unwrap()).await;
@@ -134,17 +142,17 @@ async fn assert_wrong_files_are_refused(running: &Running, file: &str, valid: &s
     .await;
 }
 
-/// The file is valid, but Envoy rejects the reload because the filter's module is missing.
-async fn assert_a_rejection_by_envoy_keeps_the_rules(running: &Running, file: &str) {
+/// The edit of `valid` is safe, but Envoy would reject it because the filter's module is missing.
+async fn assert_a_missing_module_keeps_the_rules(running: &Running, file: &str, valid: &str) {
     let module = running.folder().unwrap().join("idempotency.wasm");
     std::fs::rename(&module, module.with_extension("away")).unwrap();
-    assert_reload_fails(running, "Envoy rejected it", || {
-        std::fs::write(file, FIRST).unwrap()
+    assert_reload_fails(running, "the module has changed", || {
+        std::fs::write(file, valid.replace("45s", "45s, missing_key: pass")).unwrap()
     })
     .await;
     std::fs::rename(module.with_extension("away"), &module).unwrap();
 
-    // `FIRST` has no rule for `/refund`, so this demand for a key comes from the previous rules.
+    // This demand for a key comes from the previous rules.
     assert_eq!(running.ask(&Request::post("/refund")).await.status, 400);
 }
 
@@ -175,6 +183,8 @@ async fn sighup_reloads_the_file_but_nothing_does_during_a_drain() {
 
     let admin = running.folder().unwrap().join("admin.sock");
     testkit::cli::run(&["drain", &format!("unix:{}", admin.display())]).expect(0, "");
+    let edit = || std::fs::write(&file, format!("{FIRST}- {{ name: refund }}\n")).unwrap();
+    assert_reload_fails(&running, "being drained", edit).await;
     assert_reload_fails(&running, "being drained", || running.signal(libc::SIGHUP)).await;
 }
 

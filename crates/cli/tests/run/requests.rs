@@ -192,7 +192,7 @@ async fn assert_suggested_request_works(
     assert_eq!(service.executions_of("order-1"), 1);
 }
 
-/// Only its owner can open the folder of Envoy's files, and `validate` accepts `envoy.yaml`.
+/// Only its owner can open the folder of Envoy's files, and `validate` accepts `envoy.json`.
 fn assert_files_are_private_and_valid(running: &Running) {
     let folder = running.folder().unwrap();
     assert_eq!(
@@ -206,7 +206,7 @@ fn assert_files_are_private_and_valid(running: &Running) {
         // controls the Envoy process, which `validate` can't see in the file.
         "--allow=execute-http2",
         "--allow=scope-forgeable",
-        folder.join("envoy.yaml").to_str().unwrap(),
+        folder.join("envoy.json").to_str().unwrap(),
     ])
     .expect(0, "ok, rules default");
 }

@@ -4,8 +4,7 @@
 //! Envoy counts as busy while a process of its group uses the CPU, and as hung after 60 idle
 //! seconds.
 
-use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
@@ -43,8 +42,7 @@ impl SlowEnvoyFixture {
         let script = format!(
             "#!/bin/sh\nunset LD_PRELOAD\n[ \"$1\" != --version ] || exec \"$ENVOY\" --version\n{script}\n"
         );
-        let envoy = scratch.put("envoy", &script);
-        fs::set_permissions(envoy, Permissions::from_mode(0o755)).unwrap();
+        scratch.put_program("envoy", &script);
 
         let service = FakeService::start().await;
         Self { service, scratch }
@@ -231,7 +229,10 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
 
     // Envoy doesn't answer and no process works, so the next change fails.
     mute();
-    fixture.scratch.put("idempotency.yaml", RULES);
+    let off = RULES
+        .replace("/pay", "/")
+        .replace("name: pay", "name: pay, mode: off");
+    fixture.scratch.put("idempotency.yaml", &off);
     fixture
         .skip_until("the change fails", || {
             running.output().contains("Envoy did not answer")

@@ -3,9 +3,6 @@
 //! Every peer of a test is on loopback, which `run` trusts. So a wrapper of Envoy narrows that
 //! range to ::1, and the client at 127.0.0.1 is a stranger unless the list names it.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
-
 use testkit::cli::{Running, url};
 use testkit::envoy::binary;
 use testkit::scratch::Scratch;
@@ -26,11 +23,11 @@ struct Shop {
 impl Shop {
     async fn new(rules: &str) -> Self {
         let wrapper = format!(
-            "#!/bin/sh\n[ \"$1\" = --version ] || sed -i '/\"127\\.0\\.0\\.0\"/d' \"$TMPDIR\"/*/envoy.yaml\nexec '{}' \"$@\"\n",
+            "#!/bin/sh\n[ \"$1\" = --version ] || sed -i 's/127\\.0\\.0\\.0/127.255.0.0/; s/\"prefix_len\": 8/\"prefix_len\": 16/' \"$TMPDIR\"/*/*.json\nexec '{}' \"$@\"\n",
             binary().display()
         );
-        let scratch = Scratch::with_files(&[("envoy", &wrapper), ("rules.yaml", rules)]);
-        fs::set_permissions(scratch.path().join("envoy"), Permissions::from_mode(0o755)).unwrap();
+        let scratch = Scratch::with_files(&[("rules.yaml", rules)]);
+        scratch.put_program("envoy", &wrapper);
 
         let service = FakeService::start().await;
         Self { service, scratch }

@@ -48,6 +48,6 @@ async fn no_case_harms_another_payment() {
     let arguments = std::fs::read_to_string(running.envoy().join("cmdline")).unwrap();
     assert!(arguments.contains("--concurrency\x001\0"), "{arguments}");
 
-    let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
+    let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.json")).unwrap();
     assert_like_plain_envoy(running.addr, parse_yaml(&bootstrap), &service).await;
 }

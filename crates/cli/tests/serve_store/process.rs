@@ -222,7 +222,7 @@ async fn serve_store_reaches_redis_through_a_sentinel_and_with_tls() {
         ("idem:sentinel", [&plain, "--sentinel", PRIMARY]),
         ("idem:tls", [&secure, "--redis-ca", &tls.certificate()]),
     ] {
-        let mut command = std::process::Command::new(Cli::path());
+        let mut command = testkit::cli::command(&[]);
         command.env_clear().args([
             "serve-store",
             "--listen",

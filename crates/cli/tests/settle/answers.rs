@@ -276,13 +276,13 @@ fn assert_questions_describe_records(service: &Service) {
     assert!(
         created
             .parse::<jiff::Timestamp>()
-            .map(std::time::SystemTime::from)
+            .map(|time| std::time::SystemTime::try_from(time).unwrap())
             .unwrap()
             <= query["timestamp"]
                 .as_str()
                 .unwrap()
                 .parse::<jiff::Timestamp>()
-                .map(std::time::SystemTime::from)
+                .map(|time| std::time::SystemTime::try_from(time).unwrap())
                 .unwrap()
     );
     // The question names the record without the prefix `idem:`.

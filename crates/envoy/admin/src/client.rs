@@ -14,6 +14,7 @@ use reqwest::{Method, Url, redirect};
 use url::Position;
 
 use crate::address::{Address, PATIENCE};
+use crate::error::Error;
 use crate::http::{self, describe};
 use crate::stats::Stats;
 
@@ -47,8 +48,14 @@ pub enum CallError {
     Broken(String),
 }
 
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        Self::unreachable(error.to_string())
+    }
+}
+
 impl Admin {
-    pub fn at(address: &Address) -> Result<Self, String> {
+    pub fn at(address: &Address) -> Result<Self, Error> {
         match address {
             Address::Url(url) => Self::from_url(url),
             Address::Socket(path) => match path.to_str().and_then(|path| path.strip_prefix('@')) {
@@ -59,18 +66,18 @@ impl Admin {
     }
 
     /// The interface at an `http://` URL, which may have a path.
-    fn from_url(url: &Url) -> Result<Self, String> {
+    fn from_url(url: &Url) -> Result<Self, Error> {
         Self::new(
             http::client(),
             url[..Position::AfterPath].trim_end_matches('/'),
         )
     }
 
-    pub fn from_address(address: SocketAddr) -> Result<Self, String> {
+    pub fn from_address(address: SocketAddr) -> Result<Self, Error> {
         Self::new(http::client(), &format!("http://{address}"))
     }
 
-    pub fn from_socket(socket: &Path) -> Result<Self, String> {
+    pub fn from_socket(socket: &Path) -> Result<Self, Error> {
         let (path, folder) = match shorten_socket_path(socket) {
             Some((path, folder)) => (path, Some(Arc::new(folder))),
             None => (socket.to_owned(), None),
@@ -82,13 +89,15 @@ impl Admin {
         })
     }
 
-    fn new(builder: ClientBuilder, base: &str) -> Result<Self, String> {
+    fn new(builder: ClientBuilder, base: &str) -> Result<Self, Error> {
         let builder = builder
             .no_proxy()
             .redirect(redirect::Policy::none())
             .pool_max_idle_per_host(0);
         Ok(Self {
-            client: builder.build().map_err(describe)?,
+            client: builder
+                .build()
+                .map_err(|error| Error::usage(describe(error)))?,
             base: base.to_owned(),
             timeout: TIMEOUT,
             _folder: None,
@@ -122,13 +131,13 @@ impl Admin {
     }
 
     /// The same, or why they can't be read.
-    pub fn try_stats(&self, pattern: &str) -> Result<Stats, String> {
+    pub fn try_stats(&self, pattern: &str) -> Result<Stats, Error> {
         let text = self.call(Method::GET, &stats_path(pattern))?;
         Ok(Stats::parse(&text))
     }
 
     /// All statistics, for Prometheus.
-    pub fn prometheus(&self) -> Result<String, String> {
+    pub fn prometheus(&self) -> Result<String, Error> {
         self.call(Method::GET, "/stats/prometheus")
     }
 
@@ -141,21 +150,19 @@ impl Admin {
     }
 
     /// The running configuration, which may hold secrets. It fails soon if nothing answers.
-    pub fn config_dump(&self) -> Result<String, String> {
+    pub fn config_dump(&self) -> Result<String, Error> {
         // Even an error status shows that Envoy is there, and so worth the wait for a large dump.
         match self.try_call(Method::GET, "/ready") {
             Ok(_) | Err(CallError::Status(_)) => {}
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         }
 
         let patient = self.clone().with_timeout(PATIENCE);
         match patient.try_call(Method::GET, "/config_dump") {
-            Err(CallError::Status(403)) => {
-                Err("the admin interface's allow_paths doesn't include \
-                /config_dump"
-                    .to_owned())
-            }
-            answer => answer.map_err(|error| error.to_string()),
+            Err(CallError::Status(403)) => Err(Error::unreachable(
+                "the admin interface's allow_paths doesn't include /config_dump",
+            )),
+            answer => answer.map_err(Error::from),
         }
     }
 
@@ -168,9 +175,8 @@ impl Admin {
     }
 
     /// Returns the body of a successful response.
-    pub fn call(&self, method: Method, path: &str) -> Result<String, String> {
-        self.try_call(method, path)
-            .map_err(|error| error.to_string())
+    pub fn call(&self, method: Method, path: &str) -> Result<String, Error> {
+        self.try_call(method, path).map_err(Error::from)
     }
 
     pub(crate) fn try_call(&self, method: Method, path: &str) -> Result<String, CallError> {

@@ -1,4 +1,4 @@
-//! Why a drain or a verdict failed.
+//! Why a call to Envoy, a drain or a verdict failed.
 
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use envoy_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 use envoy_yaml::Node;
 
 use crate::gateway::{GrpcRoute, Route, RouteRule, RuleMatch, effective_hostnames};
 use crate::istio::{VirtualMatch, VirtualRoute, VirtualService};
 use crate::kubernetes::{ById, Id, Index, Location, Resource, ResourceKind, Service};
 use crate::target_proxies::{TargetProxies, Usage};
-use envoy_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 
 /// The path of a method. Without the package, it would be any path of two segments.
 pub const ANY_METHOD: &str = "/[A-Za-z0-9_]+(\\.[A-Za-z0-9_]+)+/[A-Za-z0-9_]+";

@@ -1,11 +1,11 @@
 //! Finds the routes of a mesh that are worth comparing with each filter's rules, so that not every
 //! filter goes through all routes.
 
+use envoy_model::paths::path_set::PathSet;
+use envoy_model::paths::trie::{Hosts, Trie};
 use idempotency::config::Config;
 
 use crate::entries::RouteEntry;
-use envoy_model::paths::path_set::PathSet;
-use envoy_model::paths::trie::{Hosts, Trie};
 
 /// The entries of some roots.
 pub type Roots<'a, 'm> = [&'a [RouteEntry<'m>]];

@@ -1,12 +1,12 @@
 //! Decides whether the route that a mesh makes of a resource can send a claimed request twice.
 //! `validate` reports each [`MeshRisk`].
 
+use envoy_model::envoy::{GuardGap, RATE_LIMITED, RetryFields, SAFE_RETRIES, names_retry_header};
 use envoy_yaml::{Node, Span};
 
 use crate::entries::{RouteEntry, Source};
 use crate::gateway::{BackendTrafficPolicy, Retry, RouteRule};
 use crate::istio::VirtualRoute;
-use envoy_model::envoy::{GuardGap, RATE_LIMITED, RetryFields, SAFE_RETRIES, names_retry_header};
 
 /// The answer for a route or a policy.
 #[derive(Default)]

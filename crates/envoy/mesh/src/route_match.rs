@@ -1,9 +1,10 @@
 //! Reads the conditions of a mesh's routes.
 
+use envoy_model::paths::overlap::{Overlap, RouteMatch, RoutePath};
+
 use crate::gateway::{PathType, RuleMatch};
 use crate::istio::VirtualMatch;
 use crate::target_proxies::Usage;
-use envoy_model::paths::overlap::{Overlap, RouteMatch, RoutePath};
 
 impl From<Usage> for Overlap {
     fn from(usage: Usage) -> Self {

@@ -19,12 +19,14 @@ pub struct Documents {
     pub unread: Vec<NodeAtPath>,
 }
 
-#[derive(Debug)]
+/// A file from which Envoy reads a part of its configuration.
+#[derive(Debug, Clone)]
 pub struct XdsFile {
     /// As the configuration names it.
     pub name: String,
     pub path: PathBuf,
     pub documents: Vec<Node>,
+    pub bytes: Vec<u8>,
 }
 
 impl Documents {
@@ -32,7 +34,7 @@ impl Documents {
     /// gets a file's name, and returns `None` if it can't be read.
     pub fn with_xds_files(
         top_level: Vec<Node>,
-        read: impl Fn(&str) -> Result<Option<(PathBuf, Vec<Node>)>, InputError>,
+        read: impl Fn(&str) -> Result<Option<XdsFile>, InputError>,
     ) -> Result<Self, InputError> {
         let mut pending = VecDeque::new();
         for document in &top_level {
@@ -50,18 +52,14 @@ impl Documents {
                 continue;
             }
 
-            let Some((path, documents)) = read(&name)? else {
+            let Some(file) = read(&name)? else {
                 unread.push(NodeAtPath { path: name, node });
                 continue;
             };
-            for document in &documents {
+            for document in &file.documents {
                 collect_xds_paths(document, Some(node.line), &mut pending);
             }
-            referred.push(XdsFile {
-                name,
-                path,
-                documents,
-            });
+            referred.push(file);
         }
 
         Ok(Self {

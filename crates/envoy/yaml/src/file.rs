@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use idempotency::config;
 use idempotency_transport::text::{decode, decode_lossy};
 
-use crate::documents::{Documents, is_resource};
+use crate::documents::{Documents, XdsFile, is_resource};
 use crate::error::InputError;
 use crate::filter::{Filter, Host};
 use crate::find::Manifest;
@@ -42,6 +42,8 @@ pub enum Lookup<'a> {
     OwnFoldersFirst,
     /// The working directory first, but these canonical paths only if there is no other file.
     Avoiding(&'a HashSet<PathBuf>),
+    /// Only among these, which [`File::xds_files`] has read, so that nothing touches the disk.
+    Among(&'a [XdsFile]),
 }
 
 impl Lookup<'_> {
@@ -76,9 +78,21 @@ impl File {
     /// that can't be found, opened or parsed is listed in `unread`. Broken JSON can pass as a
     /// plugin configuration, for the filter's loader to report.
     pub fn manifest(&self) -> Result<Manifest, InputError> {
-        Ok(match self.parse_content(Lookup::WorkingDirectoryFirst)? {
+        self.manifest_with(Lookup::WorkingDirectoryFirst)
+    }
+
+    pub fn manifest_with(&self, lookup: Lookup) -> Result<Manifest, InputError> {
+        Ok(match self.parse_content(lookup)? {
             Content::Plugin(plugin) => Manifest::from_plugin(plugin),
             Content::Documents(documents) => Manifest::from_documents([&documents]),
+        })
+    }
+
+    /// Reads the xDS files that this one refers to.
+    pub fn xds_files(&self) -> Result<Vec<XdsFile>, InputError> {
+        Ok(match self.parse_content(Lookup::WorkingDirectoryFirst)? {
+            Content::Plugin(_) => Vec::new(),
+            Content::Documents(documents) => documents.referred,
         })
     }
 
@@ -148,27 +162,28 @@ impl File {
     /// Finds the plugin configuration in this file, without validating it. `filter` selects one by
     /// name if there are several. Of one filter's copies in several listeners, it takes the first.
     pub fn plugin(&self, filter: Option<&str>) -> Result<Plugin, InputError> {
-        self.plugin_in(self.manifest()?, filter)
+        self.plugin_in(&self.manifest()?, filter)
     }
 
     /// Like [`Self::plugin`], for a caller that has this file's manifest already.
     pub fn plugin_in(
         &self,
-        manifest: Manifest,
+        manifest: &Manifest,
         filter: Option<&str>,
     ) -> Result<Plugin, InputError> {
         let Manifest {
             kind,
-            mut filters,
+            filters,
             readers,
             ..
         } = manifest;
+        let mut filters = Vec::from_iter(filters);
         let is_selected = |instance: &Filter| filter.is_none_or(|name| name == instance.name);
 
         let mut all_names: Vec<String> = filters.iter().map(|found| found.name.clone()).collect();
         all_names.dedup();
 
-        filters.retain(is_selected);
+        filters.retain(|found| is_selected(found));
         // A configuration that a module is loaded with wins over one that only sits in a ConfigMap.
         if filters.iter().any(|found| found.host != Host::None) {
             filters.retain(|found| found.host != Host::None);
@@ -188,13 +203,13 @@ impl File {
             return Err(InputError(message));
         }
         if let Some(found) = filters.pop() {
-            return Ok(found.plugin);
+            return Ok(found.plugin.clone());
         }
 
         let reason = if readers.iter().any(is_selected) {
             "this is a body reader, which has no rules: give the configuration of the filter behind it".to_owned()
         } else {
-            why_no_filter(&kind, &all_names)
+            why_no_filter(kind, &all_names)
         };
         Err(InputError(format!("{}: {reason}", self.name)))
     }
@@ -247,10 +262,13 @@ impl File {
         }
 
         Documents::with_xds_files(top_level, |name| {
+            if let Lookup::Among(files) = lookup {
+                return Ok(files.iter().find(|file| file.name == name).cloned());
+            }
             let Some(path) = self.find(name, lookup) else {
                 return Ok(None);
             };
-            Ok(parse::read_referred(&path)?.map(|documents| (path, documents)))
+            parse::read_referred(name, &path)
         })
     }
 
@@ -269,6 +287,7 @@ impl File {
                 folders.insert(0, working_directory)
             }
             Lookup::OwnFoldersFirst => folders.push(working_directory),
+            Lookup::Among(_) => return None,
         }
 
         let candidates = folders.into_iter().map(|folder| folder.join(path));

@@ -61,6 +61,7 @@ mod unrelated;
 mod written;
 mod yaml;
 
+pub use documents::XdsFile;
 pub use error::InputError;
 pub use field_types::{ENVOY_FIELDS, FieldRow, FieldType};
 pub use file::{File, Lookup, is_same_place};

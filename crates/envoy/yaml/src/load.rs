@@ -10,6 +10,7 @@ use crate::file::File;
 use crate::plugin::Plugin;
 
 /// A plugin configuration that the filter accepts.
+#[derive(Clone)]
 pub struct Loaded {
     /// Plain JSON, whatever the file has.
     pub json: String,

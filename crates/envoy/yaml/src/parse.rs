@@ -4,6 +4,7 @@ use std::path::Path;
 
 use idempotency_transport::text::{decode, decode_lossy};
 
+use crate::documents::XdsFile;
 use crate::error::InputError;
 use crate::limits::{self, Extent};
 use crate::node::Node;
@@ -73,7 +74,7 @@ impl Node {
 
 /// Reads the documents of a file that another one refers to. Returns `None` if it can't be opened
 /// or parsed, and fails if it exceeds a limit or its reader would refuse it.
-pub fn read_referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
+pub fn read_referred(name: &str, path: &Path) -> Result<Option<XdsFile>, InputError> {
     if std::fs::File::open(path).is_err() {
         return Ok(None);
     }
@@ -84,7 +85,12 @@ pub fn read_referred(path: &Path) -> Result<Option<Vec<Node>>, InputError> {
 
     match Node::parse_all(&text) {
         Err(error @ Error::Refused(..)) => Err(InputError(format!("{}: {error}", path.display()))),
-        documents => Ok(documents.ok()),
+        documents => Ok(documents.ok().map(|documents| XdsFile {
+            name: name.to_owned(),
+            path: path.to_owned(),
+            documents,
+            bytes: bytes.clone(),
+        })),
     }
 }
 

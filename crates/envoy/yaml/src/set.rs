@@ -50,6 +50,7 @@ pub struct Referred {
     /// As the configuration names it.
     pub name: String,
     pub path: PathBuf,
+    pub bytes: Vec<u8>,
     /// The file's index, if it is a file of the set too.
     pub file: Option<usize>,
 }
@@ -135,30 +136,19 @@ impl Set {
         }
     }
 
-    /// Makes a set of one file that need not be on disk. The files that it refers to are read from
-    /// disk: from the working directory first, then from each folder in its name, innermost first.
-    /// Its group doesn't list them as `referred`, so their comments allow no finding.
-    pub fn from_file(file: File) -> Result<Self, InputError> {
-        let group = Group::alone(0, file.manifest()?);
-        Ok(Self::of_one(file, group))
-    }
-
     /// Makes the set that [`Self::read`] would make if the file were on disk.
-    pub fn from_file_with(file: File, lookup: Lookup) -> Result<Self, InputError> {
+    pub fn from_file(file: File, lookup: Lookup) -> Result<Self, InputError> {
         let group = match file.parse_content(lookup)? {
             Content::Plugin(plugin) => Group::alone(0, Manifest::from_plugin(plugin)),
             Content::Documents(documents) => Group::new(&[(0, &documents)], &HashMap::new()),
         };
-        Ok(Self::of_one(file, group))
-    }
 
-    fn of_one(file: File, group: Group) -> Self {
-        Self {
+        Ok(Self {
             files: vec![file],
             groups: vec![group],
             first_groups: HashMap::from([(0, 0)]),
             ..Self::default()
-        }
+        })
     }
 
     /// Each filter once, though its file may be in several groups.
@@ -332,12 +322,13 @@ impl Group {
         let mut referred = Vec::new();
         for (_, documents) in files {
             for xds in &documents.referred {
-                let real_path = xds.path.canonicalize().ok();
+                let real_path = (!file_indices.is_empty()).then(|| xds.path.canonicalize());
                 referred.push(Referred {
                     prefix: format!("{}{}: ", documents.prefix, xds.name),
                     name: xds.name.clone(),
                     path: xds.path.clone(),
-                    file: real_path.and_then(|path| file_indices.get(&path).copied()),
+                    bytes: xds.bytes.clone(),
+                    file: real_path.and_then(|path| file_indices.get(&path.ok()?).copied()),
                 });
             }
         }

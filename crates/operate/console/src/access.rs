@@ -35,19 +35,23 @@ const HEADERS: [(HeaderName, &str); 4] = [
 /// The secret that lets an operator in.
 pub struct Token(String);
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "expected one word of at least {MIN_TOKEN_CHARACTERS} ASCII characters, such as `openssl rand -hex 16` prints"
+)]
+pub struct WeakToken;
+
 impl Token {
     pub fn random() -> io::Result<Self> {
         random_secret().map(Self)
     }
 
-    /// Takes the content of a file. An error is a message for the operator.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// Takes the content of a file.
+    pub fn parse(text: &str) -> Result<Self, WeakToken> {
         let token = text.trim();
         if token.len() < MIN_TOKEN_CHARACTERS || !token.bytes().all(|byte| byte.is_ascii_graphic())
         {
-            return Err(format!(
-                "expected one word of at least {MIN_TOKEN_CHARACTERS} ASCII characters, such as `openssl rand -hex 16` prints"
-            ));
+            return Err(WeakToken);
         }
         Ok(Self(token.to_owned()))
     }

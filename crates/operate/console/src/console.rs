@@ -22,8 +22,8 @@ const MAX_BATCH_RECEIPTS: usize = 20;
 /// Each may have a response, or a thousand IDs.
 const MAX_KEPT_FORMS: usize = 100;
 
-/// Returns the filter's configuration as it is now, or a message for the operator.
-pub type LoadConfig = Box<dyn Fn() -> Result<Config, String> + Send + Sync>;
+/// Returns the filter's configuration as it is now. The operator sees an error.
+pub type LoadConfig = Box<dyn Fn() -> Result<Config, Box<dyn std::error::Error>> + Send + Sync>;
 
 pub struct Options {
     pub store: Store,
@@ -58,13 +58,17 @@ impl Console {
     /// samples Envoy's counters for the chart.
     pub fn start(options: Options, csrf_token: String) -> Self {
         let Options {
-            store,
+            mut store,
             key_prefix,
             config,
             stats,
             trace_url,
             audit,
         } = options;
+        // The console may have the address from a file.
+        if let Store::Redis(redis) = &mut store {
+            redis.names.address = "the console's options";
+        }
         let surveys = Surveys::new(store.clone(), key_prefix.clone());
 
         Self {

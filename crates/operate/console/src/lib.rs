@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use axum::middleware::from_fn_with_state;
 
-pub use self::access::{Access, Token};
+pub use self::access::{Access, Token, WeakToken};
 use self::console::Console;
 pub use self::console::{LoadConfig, Options, TRACE_ID};
 pub use self::listener::{Listener, reachable};

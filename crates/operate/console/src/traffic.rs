@@ -37,7 +37,7 @@ const LINES: [(&str, &[&str]); 3] = [
 ];
 
 /// Returns Envoy's statistics, or a message for the operator.
-pub type ReadStats = Box<dyn Fn() -> Result<Stats, String> + Send>;
+pub type ReadStats = Box<dyn Fn() -> Result<Stats, Box<dyn std::error::Error>> + Send>;
 
 /// Each counter and gauge by its name.
 pub type Stats = BTreeMap<String, u64>;
@@ -85,7 +85,7 @@ impl Traffic {
         let watched = Arc::downgrade(&traffic);
         thread::spawn(move || {
             while let Some(traffic) = watched.upgrade() {
-                traffic.add(read(), clock::now());
+                traffic.add(read().map_err(|error| error.to_string()), clock::now());
                 thread::sleep(INTERVAL);
             }
         });

@@ -9,6 +9,8 @@ pub struct Error {
     /// Whether the change that has failed may have been made. The error then says so behind its
     /// message.
     pub is_unconfirmed: bool,
+    /// Whether a server has refused the user or the password.
+    pub is_refused_login: bool,
 }
 
 const UNCONFIRMED: &str = "; the change may have been made: inspect the record again";
@@ -33,6 +35,7 @@ impl Error {
             kind,
             message: message.into(),
             is_unconfirmed: false,
+            is_refused_login: false,
         }
     }
 

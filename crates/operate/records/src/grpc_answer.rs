@@ -10,12 +10,16 @@ use idempotency_grpc as grpc;
 
 use crate::response::{Labels, Response};
 
-pub fn parse_code(text: &str) -> Result<Code, String> {
+#[derive(Debug, thiserror::Error)]
+#[error("expected one of {}", Code::ALL.map(Code::name).join(", "))]
+pub struct UnknownCode;
+
+pub fn parse_code(text: &str) -> Result<Code, UnknownCode> {
     let code = match text.parse() {
         Ok(number) => Code::from_number(number),
         Err(_) => Code::from_name(text),
     };
-    code.ok_or_else(|| format!("expected one of {}", Code::ALL.map(Code::name).join(", ")))
+    code.ok_or(UnknownCode)
 }
 
 /// Turns `response` into that of a gRPC call that ends with `code`: checks it, frames its message,

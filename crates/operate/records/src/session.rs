@@ -23,12 +23,6 @@ pub const PASSWORD: &str = "REDIS_PASSWORD";
 /// The environment variable that replaces --redis.
 pub const URL: &str = "IDEMPOTENCY_REDIS_URL";
 
-/// Where the user and the password are set.
-pub const LOGIN_ADVICE: &str = "check --redis-user, and REDIS_PASSWORD or --redis-password-file";
-
-const ASKS_FOR_PASSWORD: &str = "it asks for a password";
-const REFUSES_PASSWORD: &str = "the user or the password is refused";
-
 /// An allowance for the work of Redis that no command can time: receiving a pipeline, and sending
 /// the replies.
 const ROUND_TRIP: Duration = Duration::from_micros(300);
@@ -39,8 +33,40 @@ pub struct Store {
     pub access: Access,
     /// How long to wait for a connection, and for each answer.
     pub timeout: Duration,
-    /// The option that has made it a cluster, for messages.
-    pub cluster_option: &'static str,
+    pub names: OptionNames,
+}
+
+/// What messages call the options that lead to Redis.
+#[derive(Debug, Clone, Copy)]
+pub struct OptionNames {
+    pub address: &'static str,
+    pub cluster: &'static str,
+    /// What has made it a cluster.
+    pub cause_of_cluster: &'static str,
+    pub ca: &'static str,
+    /// Where the user and the password are set, and where only the password is, each as advice.
+    pub check_login: &'static str,
+    pub give_password: &'static str,
+}
+
+impl OptionNames {
+    pub const FLAGS: Self = Self {
+        address: "--redis or IDEMPOTENCY_REDIS_URL",
+        cluster: "--cluster",
+        cause_of_cluster: "--cluster",
+        ca: "--redis-ca",
+        check_login: "check --redis-user, and REDIS_PASSWORD or --redis-password-file",
+        give_password: "set REDIS_PASSWORD, or name a file with --redis-password-file",
+    };
+
+    pub const SECTION_ENVOY: Self = Self {
+        address: "envoy.store",
+        cluster: "envoy.cluster",
+        cause_of_cluster: "envoy.cluster",
+        ca: "envoy.redis_ca",
+        check_login: "check envoy.store_password_file and envoy.redis_user",
+        give_password: "put the password into a file, and specify that file as envoy.store_password_file",
+    };
 }
 
 /// A server that holds records.
@@ -62,6 +88,7 @@ struct Peer {
     timeout: Duration,
     is_tls: bool,
     password_flaw: Option<String>,
+    names: OptionNames,
 }
 
 /// Every server that holds records.
@@ -111,7 +138,7 @@ impl Session {
 
     /// Makes this a session with all primaries of the seed's cluster.
     pub fn find_shards(&mut self) -> Result<(), Error> {
-        let option = self.store.cluster_option;
+        let option = self.store.names.cause_of_cluster;
         let seed = &mut self.seed;
 
         let slots: Value = seed
@@ -153,7 +180,8 @@ impl Session {
             if self.seed.is_in_cluster()? {
                 let name = self.seed.peer.name;
                 return Err(Error::invalid(format!(
-                    "Redis at {name} is a part of a Redis Cluster: use --cluster"
+                    "Redis at {name} is a part of a Redis Cluster: use {}",
+                    self.store.names.cluster
                 )));
             }
             return Ok(vec![self.seed]);
@@ -236,14 +264,21 @@ impl Store {
         };
 
         let mut failures = Vec::new();
+        let mut is_refused_login = false;
         for info in candidates {
             match self.connect(client, &info) {
                 Ok(node) => return Ok((info, node)),
-                Err(failure) => failures.push(failure.message),
+                Err(failure) => {
+                    is_refused_login |= failure.is_refused_login;
+                    failures.push(failure.message);
+                }
             }
         }
 
-        Err(Error::store(failures.join("; ")))
+        Err(Error {
+            is_refused_login,
+            ..Error::store(failures.join("; "))
+        })
     }
 
     /// The address of the primary that the Sentinels know by `name`.
@@ -280,6 +315,7 @@ impl Store {
             timeout: self.timeout,
             is_tls: servers.iter().any(is_tls),
             password_flaw: self.access.password_flaw(),
+            names: self.names,
         }
     }
 }
@@ -363,9 +399,8 @@ pub(crate) fn is_acl_refusal(error: &RedisError) -> bool {
         .any(|words| said.contains(words))
 }
 
-/// Whether a server has refused the login. One error can have the failures of several servers.
-pub(crate) fn is_refused_login(error: &Error) -> bool {
-    error.message.contains(ASKS_FOR_PASSWORD) || error.message.contains(REFUSES_PASSWORD)
+fn refuses_password(error: &RedisError) -> bool {
+    error.code() == Some("WRONGPASS") || error.kind() == ErrorKind::AuthenticationFailed
 }
 
 /// Whether Redis has answered `NOAUTH`. The error of a pipeline has that code only in its text.
@@ -392,7 +427,10 @@ impl Peer {
         } else {
             crate::ErrorKind::Store
         };
-        Error::new(kind, format!("Redis at {}: {what}", self.name))
+        Error {
+            is_refused_login: asks_for_password(error) || refuses_password(error),
+            ..Error::new(kind, format!("Redis at {}: {what}", self.name))
+        }
     }
 
     /// What has gone wrong, with advice if the cause is a known one.
@@ -400,6 +438,14 @@ impl Peer {
         let code = error.code().unwrap_or_default();
         let said = error.to_string();
         let faults = tls_faults(error);
+        let OptionNames {
+            address,
+            cluster,
+            ca,
+            check_login,
+            give_password,
+            ..
+        } = self.names;
         let flaw = match &self.password_flaw {
             Some(flaw) => format!(": {flaw}"),
             None => String::new(),
@@ -415,31 +461,31 @@ impl Peer {
             };
             format!("no answer within {timeout}{hint}")
         } else if has_moved(error) {
-            "the key belongs to another server: this is a Redis Cluster, so use --cluster; or it is moving, so try again".to_owned()
+            format!(
+                "the key belongs to another server: this is a Redis Cluster, so use {cluster}; or it is moving, so try again"
+            )
         } else if code == "READONLY" {
             "this is a replica: give the primary's address".to_owned()
         } else if asks_for_password(error) {
-            format!(
-                "{ASKS_FOR_PASSWORD}: set {PASSWORD}, or name a file with --redis-password-file{flaw}"
-            )
-        } else if code == "WRONGPASS" || error.kind() == ErrorKind::AuthenticationFailed {
-            format!("{REFUSES_PASSWORD}: {LOGIN_ADVICE} ({said}){flaw}")
+            format!("it asks for a password: {give_password}{flaw}")
+        } else if refuses_password(error) {
+            format!("the user or the password is refused: {check_login} ({said}){flaw}")
         } else if code == "NOPERM" {
             format!(
                 "the user may not do this: give it the permissions that docs/deploy/redis.md#permissions lists ({said})"
             )
         } else if error.is_connection_refusal() {
             format!(
-                "nothing accepts connections there: check the address in --redis or {URL}, and whether Redis runs"
+                "nothing accepts connections there: check the address in {address}, and whether Redis runs"
             )
         } else if faults.contains(&TlsFault::Untrusted) {
             format!(
-                "its certificate was issued by an authority that is not trusted: name the authority's file with --redis-ca ({said})"
+                "its certificate was issued by an authority that is not trusted: name the authority's file with {ca} ({said})"
             )
         } else if faults.contains(&TlsFault::CaAsServer) {
-            format!("{said} with --redis-ca")
+            format!("{said} with {ca}")
         } else if faults.contains(&TlsFault::WrongName) {
-            format!("its certificate is for another name: use that name in --redis ({said})")
+            format!("its certificate is for another name: use that name in {address} ({said})")
         } else if faults.contains(&TlsFault::HandshakeFailure) {
             format!(
                 "{said}. Or it asks for a client's certificate: add --redis-client-cert and --redis-client-key"

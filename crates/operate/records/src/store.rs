@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use idempotency_sql_store::Location;
 pub use idempotency_sql_store::MAX_ROUNDS;
-use idempotency_sql_store::{self as sql, Location};
 
 pub use crate::connection::{Load, Records};
 pub use crate::kind::StoreKind;
@@ -47,14 +47,14 @@ impl Store {
         match self {
             Self::Redis(store) => match ping(store) {
                 Ok(()) => Login::Accepted,
-                Err(error) if session::is_refused_login(&error) => Login::Refused(error.message),
+                Err(error) if error.is_refused_login => Login::Refused(error.message),
                 // The user has no permission for PING.
                 Err(error) if error.kind == ErrorKind::Denied => Login::Accepted,
                 Err(_) => Login::Unknown,
             },
             Self::Database { location, timeout } => match location.has_table(*timeout) {
                 Ok(_) => Login::Accepted,
-                Err(error) if sql::is_refused_login(&error) => Login::Refused(error.message),
+                Err(error) if error.is_refused_login => Login::Refused(error.message),
                 Err(_) => Login::Unknown,
             },
         }

@@ -9,6 +9,10 @@ use url::Url;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint(Url);
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0} is the listener of `run`: give an address of the service itself")]
+pub struct OwnListener(String);
+
 impl Endpoint {
     /// Parses an HTTP or HTTPS URL without credentials. The error doesn't repeat the text.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
@@ -28,7 +32,7 @@ impl Endpoint {
 
     /// Fails if the status queries would come to this listener of the filter, which would take them
     /// for requests of clients.
-    pub fn check_not(&self, listen: SocketAddr) -> Result<(), String> {
+    pub fn check_not(&self, listen: SocketAddr) -> Result<(), OwnListener> {
         if self.0.port_or_known_default() != Some(listen.port()) {
             return Ok(());
         }
@@ -38,9 +42,7 @@ impl Endpoint {
             .iter()
             .any(|address| reaches(address.ip(), listen.ip()))
         {
-            return Err(format!(
-                "{self} is the listener of `run`: give an address of the service itself"
-            ));
+            return Err(OwnListener(self.to_string()));
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ mod warnings;
 mod worker;
 
 pub use self::client::Client;
-pub use self::endpoint::Endpoint;
+pub use self::endpoint::{Endpoint, OwnListener};
 pub use self::metrics::{Census, Metrics, PROMETHEUS};
 pub use self::rules::gaps;
 pub use self::secret::{SECRET, Secret};

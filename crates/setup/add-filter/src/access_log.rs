@@ -49,7 +49,7 @@ pub fn skip_executed(
              listener adds a second line only if the client has disconnected, or has received a different response"
                 .to_owned()
         };
-        changes.push(Diagnostic::at(log.line, message));
+        changes.push(Diagnostic::at(log.line, message).about("access-log"));
     }
 
     Ok(())

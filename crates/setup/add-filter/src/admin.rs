@@ -62,7 +62,7 @@ pub fn add(
         notices.changes.push(Diagnostic::general(
             "layered_runtime has an admin layer, which lets the restart script pause payments while your service \
              restarts",
-        ));
+        ).about("admin-layer"));
     }
 
     let has_added_power = has_added_layer || own_address.is_none();
@@ -107,6 +107,6 @@ fn add_interface(
 
     notices.changes.push(Diagnostic::general(format!(
         "the admin interface is at {address}, so that you can read the metrics and drain Envoy. {access}"
-    )));
+    )).about(format!("admin {address}")));
     Ok(())
 }

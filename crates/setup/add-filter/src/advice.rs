@@ -94,5 +94,6 @@ pub fn discovered_listeners(bootstrap: &File) -> Option<Finding> {
         remove lds_config. If you can't move the listeners, see docs/reference/run.md#listeners-from-lds";
     let mut finding = Finding::needing_acceptance(Code::Bypassed, problem.into(), remedy.into());
     finding.span = source.span();
+    "lds".clone_into(&mut finding.subject);
     Some(finding)
 }

@@ -246,7 +246,9 @@ pub fn provide_claims(
             let message = format!(
                 "the provider {name} has {PAYLOAD}: {key}, so that the rule's scope can read the token's claims"
             );
-            changes.push(Diagnostic::at(provider.line, message));
+            changes.push(
+                Diagnostic::at(provider.line, message).about(format!("payload {name} {key}")),
+            );
         }
     }
 
@@ -305,6 +307,6 @@ pub fn exempt_own_replies(
         replies.line().unwrap_or(manager.span().line),
         "local_reply_config has a new first mapper, so that your own mappers and formats don't change the filter's \
          responses",
-    ));
+    ).about("local-replies"));
     Ok(())
 }

@@ -4,13 +4,23 @@ use std::fmt;
 
 use envoy_yaml::edit::EditError;
 use envoy_yaml::{InputError, Span};
+use idempotency_check::Code;
 use serde::Serialize;
 
 /// The field names are those of the `--json` output.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Diagnostic {
     pub line: Option<usize>,
     pub message: String,
+    /// That of the finding which it words.
+    #[serde(skip)]
+    pub code: Option<Code>,
+    /// What it is about, whatever its wording. Each difference from the user's file has one.
+    #[serde(skip)]
+    pub topic: String,
+    /// The cluster that it names, if others get the same message about its topic.
+    #[serde(skip)]
+    pub cluster: Option<String>,
 }
 
 #[derive(Debug)]
@@ -24,18 +34,38 @@ pub enum Error {
 }
 
 impl Diagnostic {
-    pub(crate) fn at(line: usize, message: impl Into<String>) -> Self {
+    pub(crate) fn new(line: Option<usize>, message: impl Into<String>) -> Self {
         Self {
-            line: Some(line),
+            line,
             message: message.into(),
+            ..Self::default()
         }
     }
 
-    pub(crate) fn general(message: impl Into<String>) -> Self {
-        Self {
-            line: None,
-            message: message.into(),
+    pub(crate) fn at(line: usize, message: impl Into<String>) -> Self {
+        Self::new(Some(line), message)
+    }
+
+    pub fn general(message: impl Into<String>) -> Self {
+        Self::new(None, message)
+    }
+
+    /// Those that agree in this are printed as one.
+    pub fn group(&self) -> &str {
+        match self.cluster {
+            Some(_) => &self.topic,
+            None => &self.message,
         }
+    }
+
+    pub(crate) fn about(mut self, topic: impl Into<String>) -> Self {
+        self.topic = topic.into();
+        self
+    }
+
+    pub(crate) fn of_cluster(mut self, name: &str) -> Self {
+        self.cluster = Some(name.to_owned());
+        self
     }
 }
 

@@ -44,7 +44,7 @@ pub fn mark(
         "traffic_direction is INBOUND, so that a drain closes this listener. If your service also sends its own \
          requests through this listener, for example to its ledger, a drain makes running payments fail. In that \
          case, give those requests a separate OUTBOUND listener",
-    ));
+    ).about("direction"));
     Ok(())
 }
 

@@ -238,6 +238,7 @@ fn describe(group: &Group<'_>, price: &str, is_native: bool) -> Diagnostic {
     Diagnostic {
         line: group.route_lines.first().copied().or(cause_lines.min()),
         message: lines.join("\n  -> "),
+        ..Diagnostic::default()
     }
 }
 

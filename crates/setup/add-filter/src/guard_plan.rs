@@ -43,6 +43,16 @@ impl Guarded {
         matches!(self, Self::Both(_))
     }
 
+    /// Tells the cases of [`Self::describe`] apart.
+    pub fn topic(&self, config: &Config) -> &'static str {
+        match self {
+            _ if config.enforced_rules().next().is_none() => "retries",
+            Self::Neither => "safe-retries",
+            Self::MainListener => "retry-guard",
+            Self::Both(_) => "retry-guards",
+        }
+    }
+
     /// Words the change for the user.
     pub fn describe(&self, config: &Config) -> String {
         const GUARD: &str = "the router has the retry guard, a set of filters that keeps it from sending a request of \

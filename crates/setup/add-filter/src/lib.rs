@@ -62,7 +62,7 @@ use envoy_model::envoy::{ConnectionManager, FilterPosition};
 use envoy_templates::blocks::Store;
 use envoy_templates::snippet::Entries;
 use envoy_yaml::edit::Document;
-use envoy_yaml::{File, Loaded, Node};
+use envoy_yaml::{File, InputError, Loaded, Lookup, Node, XdsFile};
 use idempotency_check::{Code, Finding, is_allowed};
 
 pub use self::admin::AdminSettings;
@@ -94,6 +94,8 @@ pub struct Insertion<'a> {
     pub vouched: &'a [String],
     /// The warnings of `validate` that the user has accepted, as its `--allow` names them.
     pub allowed: &'a [String],
+    /// The files that the bootstrap refers to, from [`read_xds_files`].
+    pub xds_files: &'a [XdsFile],
 }
 
 /// A bootstrap with the filter. The lines of the diagnostics are those of the user's file.
@@ -104,16 +106,22 @@ pub struct Inserted {
     pub changes: Vec<Diagnostic>,
     /// The most harmful one is the last.
     pub warnings: Vec<Diagnostic>,
-    /// The findings of those `warnings` that stop a set-up until the user accepts them.
-    pub unaccepted: Vec<Finding>,
+    /// The findings among those `warnings`.
+    pub findings: Vec<Finding>,
     /// The address of the result's admin interface.
     pub admin_address: Option<Node>,
 }
 
-/// Returns the bootstrap in `file` with the filter added.
+/// Reads the files that the bootstrap refers to.
+pub fn read_xds_files(bootstrap: &File) -> Result<Vec<XdsFile>, InputError> {
+    source::check_and_trim(bootstrap)?.xds_files()
+}
+
+/// Returns the bootstrap in `file` with the filter added. It reads no other file.
 pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error> {
     let source = source::check_and_trim(file)?;
-    let manifest = source.manifest()?;
+    let lookup = Lookup::Among(insertion.xds_files);
+    let manifest = source.manifest_with(lookup)?;
     source::check_kind(&source, &manifest.kind)?;
     obsolete::check(&manifest)?;
 
@@ -170,27 +178,24 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     } = notices;
     let printed = document.print()?;
     for line in &printed.written_out {
-        changes.push(Diagnostic::at(
-            *line,
-            "this YAML alias is written out in full, because only one of its uses changes",
-        ));
+        changes.push(
+            Diagnostic::at(
+                *line,
+                "this YAML alias is written out in full, because only one of its uses changes",
+            )
+            .about("alias"),
+        );
     }
 
     advice::warn_of_rules(insertion.filter.config, filter.is_native, &mut warnings);
 
-    let checked = validation::check(&file.name, &printed, insertion.allowed)?;
+    let checked = validation::check(&file.name, &printed, lookup, insertion.allowed)?;
     let mut bypass_lines = Vec::new();
-    let mut unaccepted = Vec::new();
+    let mut findings = Vec::new();
     for (finding, warning) in checked.warnings {
         bypass_lines.extend(warning.line.filter(|_| finding.code == Code::Bypassed));
-        if finding.needs_acceptance {
-            unaccepted.push(validation::in_users_file(&finding, &file.name, &warning));
-        }
-        warnings.add_about(
-            Harm::from_code(finding.code),
-            warning,
-            finding.cluster.as_deref(),
-        );
+        findings.push(validation::in_users_file(&finding, &file.name, &warning));
+        warnings.add(Harm::from_code(finding.code), [warning]);
     }
 
     let left_out = listeners::left_out_warning(&manifest, &managers, &bypass_lines);
@@ -198,8 +203,9 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     if let Some(finding) = discovered_listeners(&source)
         && !is_allowed(&finding, &file.name, insertion.allowed)
     {
-        let warning = Diagnostic::at(finding.span.line, finding.describe());
-        unaccepted.push(validation::in_users_file(&finding, &file.name, &warning));
+        let mut warning = Diagnostic::at(finding.span.line, finding.describe());
+        warning.code = Some(finding.code);
+        findings.push(validation::in_users_file(&finding, &file.name, &warning));
         warnings.add(Harm::Unprotected, [warning]);
     }
 
@@ -208,7 +214,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         text: printed.text,
         changes,
         warnings: warnings.into_sorted(),
-        unaccepted,
+        findings,
         admin_address: checked.admin_address,
     })
 }

@@ -87,5 +87,5 @@ fn set_and_describe<T>(
     parent.set_before(next_field, field.name, Part::parse(value)?);
 
     let message = format!("{} is raised to {value} {reason}", field.name);
-    Ok(Diagnostic::at(field.span.line, message))
+    Ok(Diagnostic::at(field.span.line, message).about(format!("{} {value}", field.name)))
 }

@@ -106,6 +106,7 @@ fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {
     Err(Diagnostic {
         line: is_in_bootstrap(&filter.path).then_some(filter.settings.line),
         message: message.into(),
+        ..Diagnostic::default()
     })
 }
 

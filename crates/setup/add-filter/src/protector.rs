@@ -220,7 +220,8 @@ impl Protector<'_> {
         }
 
         if let Some(router) = manager.http_filters().last() {
-            let change = Diagnostic::at(router.span().line, guarded.describe(self.inputs.config));
+            let change = Diagnostic::at(router.span().line, guarded.describe(self.inputs.config))
+                .about(guarded.topic(self.inputs.config));
             self.notices.changes.push(change);
         }
 

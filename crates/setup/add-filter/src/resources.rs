@@ -98,5 +98,6 @@ fn check_name_is_free(part: &Part, existing: &[NodeAtPath]) -> Result<(), Diagno
     Err(Diagnostic {
         line: is_in_bootstrap(&taken.path).then_some(taken.node.line),
         message,
+        ..Diagnostic::default()
     })
 }

@@ -74,11 +74,16 @@ impl Routes {
             let table = require_editable(manager.get_mut(TABLE), plan.span)?;
             self.apply(plan, host_of(plan, table)?)?;
 
-            let messages = [self.describe_split(plan), self.describe_resets(plan)];
-            for message in messages.into_iter().flatten() {
-                notices
-                    .changes
-                    .push(Diagnostic::at(plan.span.line, message));
+            let messages = [
+                ("route-split", self.describe_split(plan)),
+                ("route-resets", self.describe_resets(plan)),
+            ];
+            for (topic, message) in messages {
+                let change = |message| {
+                    Diagnostic::at(plan.span.line, message)
+                        .about(format!("{topic} {}", plan.losses()))
+                };
+                notices.changes.extend(message.map(change));
             }
             let warnings = [
                 self.uncovered_warning(plan),
@@ -442,7 +447,9 @@ impl Plan {
             "a detached request keeps running if its client disconnects. Its time limit is the rule's execute_timeout \
              ({new_timeout}), which replaces the route's timeout ({old_timeout}){other_limits}"
         );
-        notices.changes.push(Diagnostic::at(line, message));
+        notices.changes.push(
+            Diagnostic::at(line, message).about(format!("timeout {new_timeout} {old_timeout}")),
+        );
         let warning = self.shortening_warning(&self.execute_timeouts);
         notices.warnings.add(Harm::Failures, warning);
     }

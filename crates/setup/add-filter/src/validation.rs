@@ -1,8 +1,7 @@
 //! Validates the result, and words the findings for the user's own file.
 
 use envoy_yaml::edit::Printed;
-use envoy_yaml::{File, Node, Set, Span};
-use idempotency::config::buffer_warning;
+use envoy_yaml::{File, Lookup, Node, Set, Span};
 use idempotency_check::{Code, Finding, Severity, findings_in, is_allowed};
 
 use crate::diagnostic::{self, Diagnostic, Error};
@@ -25,19 +24,24 @@ pub struct Checked {
 
 /// Runs the checks of `validate` on the printed result. Refuses the result if it has an error, or a
 /// warning in `UNSAFE_CODES`, also an `allowed` one.
-pub fn check(name: &str, printed: &Printed, allowed: &[String]) -> Result<Checked, Error> {
-    let set = Set::from_file(File {
+pub fn check(
+    name: &str,
+    printed: &Printed,
+    lookup: Lookup,
+    allowed: &[String],
+) -> Result<Checked, Error> {
+    let file = File {
         name: name.to_owned(),
         bytes: printed.text.clone().into_bytes(),
-    })?;
+    };
+    let set = Set::from_file(file, lookup)?;
     let mut errors = Vec::new();
     let mut warnings = Vec::new();
 
     for finding in findings_in(&set) {
         // The loader's warning about Envoy's buffer is moot: `limits::raise` has made it large
         // enough.
-        let is_about_buffer = finding.message == buffer_warning("").message;
-        if finding.severity == Severity::Note || is_about_buffer {
+        if finding.severity == Severity::Note || finding.is_about_envoy_buffer {
             continue;
         }
 
@@ -106,5 +110,8 @@ fn to_diagnostic(finding: &Finding, printed: &Printed) -> Diagnostic {
     Diagnostic {
         line,
         message: format!("{place}{message} [{code}]{advice}"),
+        code: Some(*code),
+        topic: format!("{code} {}", finding.advice),
+        cluster: finding.cluster.clone(),
     }
 }

@@ -42,7 +42,8 @@ pub fn find_total_ejections(
                 message: format!(
                     "outlier detection may eject all hosts of the cluster {name}, which has no health check"
                 ),
-            });
+            ..Diagnostic::default()
+});
         }
     }
 
@@ -78,7 +79,9 @@ pub fn mark_clusters(
                 "{name} gets metadata that keeps the filter from probing it with OPTIONS, because no route sends it \
                  that method. While it is down, one waiting request at a time finds out whether it is back"
             );
-            let change = Diagnostic::at(cluster.span().line, message);
+            let change = Diagnostic::at(cluster.span().line, message)
+                .about("no-probe")
+                .of_cluster(&name);
             notices.changes.push(change);
         } else {
             let warning = Diagnostic::general(format!(

@@ -7,9 +7,6 @@ use idempotency_check::Code;
 
 use crate::diagnostic::Diagnostic;
 
-/// Separates what is wrong from the remedy.
-const REMEDY_START: &str = "\n  -> ";
-
 /// What happens if a warning is ignored. The variants rise in harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
@@ -70,79 +67,46 @@ impl Harm {
     }
 }
 
-/// The warnings of each kind, without the repeats that aliases and copies cause.
+/// The warnings in groups that are printed as one, without the repeats that aliases and copies
+/// cause. Those about clusters are grouped by their topic, and the others if they are equal.
 #[derive(Default)]
-pub struct Warnings(BTreeMap<WarningGroup, BTreeSet<Occurrence>>);
-
-/// What the warnings have in common that are printed as one.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct WarningGroup {
-    harm: Harm,
-    /// The whole message, or only the remedy if the rest names a cluster.
-    text: String,
-}
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Occurrence {
-    warning: Diagnostic,
-    cluster: Option<String>,
-}
+pub struct Warnings(BTreeMap<(Harm, String), BTreeSet<Diagnostic>>);
 
 impl Warnings {
     pub fn add(&mut self, harm: Harm, warnings: impl IntoIterator<Item = Diagnostic>) {
         for warning in warnings {
-            self.add_about(harm, warning, None);
+            let group = (harm, warning.group().to_owned());
+            self.0.entry(group).or_default().insert(warning);
         }
     }
 
-    /// Adds a warning. If it names a `cluster`, it is merged with those that have the same remedy.
-    pub fn add_about(&mut self, harm: Harm, warning: Diagnostic, cluster: Option<&str>) {
-        let text = match warning.message.split_once(REMEDY_START) {
-            Some((_, remedy)) if cluster.is_some() => remedy.to_owned(),
-            Some(_) | None => warning.message.clone(),
-        };
-        let occurrence = Occurrence {
-            warning,
-            cluster: cluster.map(str::to_owned),
-        };
-
-        let occurrences = self.0.entry(WarningGroup { harm, text }).or_default();
-        occurrences.insert(occurrence);
-    }
-
-    /// Returns one warning of each kind, by their harm and then by their first line.
+    /// Returns one warning of each group, by their harm and then by their first line.
     pub fn into_sorted(self) -> Vec<Diagnostic> {
         let mut sorted = BTreeSet::new();
-        for (kind, occurrences) in self.0 {
-            sorted.extend(merge(occurrences).map(|warning| (kind.harm, warning)));
+        for ((harm, _), warnings) in self.0 {
+            sorted.extend(merge(warnings).map(|warning| (harm, warning)));
         }
 
         sorted.into_iter().map(|(_, warning)| warning).collect()
     }
 }
 
-/// Returns the first warning, with a list of the other places in front of its remedy.
-fn merge(mut occurrences: BTreeSet<Occurrence>) -> Option<Diagnostic> {
-    let mut first = occurrences.pop_first()?.warning;
+/// Returns the first warning, with a list of the other places.
+fn merge(mut warnings: BTreeSet<Diagnostic>) -> Option<Diagnostic> {
+    let mut first = warnings.pop_first()?;
 
-    let places: Vec<String> = occurrences.iter().filter_map(Occurrence::place).collect();
+    let places: Vec<String> = warnings.iter().filter_map(place).collect();
     if !places.is_empty() {
-        let list = format!("\n  the same applies to {}", places.join(", "));
-        let end_of_problem = first.message.find(REMEDY_START);
-        let position = end_of_problem.unwrap_or(first.message.len());
-        first.message.insert_str(position, &list);
+        first.message += &format!("\n  the same applies to {}", places.join(", "));
     }
-
     Some(first)
 }
 
-impl Occurrence {
-    fn place(&self) -> Option<String> {
-        match (&self.cluster, self.warning.line) {
-            (Some(cluster), Some(line)) => Some(format!("{cluster} (line {line})")),
-            (Some(cluster), None) => Some(cluster.clone()),
-            (None, Some(line)) => Some(format!("line {line}")),
-            (None, None) => None,
-        }
+fn place(warning: &Diagnostic) -> Option<String> {
+    match (&warning.cluster, warning.line) {
+        (Some(cluster), Some(line)) => Some(format!("{cluster} (line {line})")),
+        (Some(cluster), None) => Some(cluster.clone()),
+        (None, Some(line)) => Some(format!("line {line}")),
+        (None, None) => None,
     }
 }

@@ -14,7 +14,7 @@ macro_rules! codes {
         remedy: $remedy:literal,
     })+) => {
         /// The kind of a finding. Its name is stable, for `--allow` and for programs.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Code {
             $($variant,)+
         }
@@ -53,6 +53,19 @@ macro_rules! codes {
             }
         }
     };
+}
+
+impl Code {
+    /// Whether it says what a change does to the retries of earlier requests.
+    #[rustfmt::skip]
+    pub const fn is_change(self) -> bool {
+        matches!(
+            self,
+            Self::ChangedCoverage | Self::ChangedFingerprint | Self::ChangedFormat | Self::ChangedKey
+            | Self::ChangedLimit | Self::ChangedNamespace | Self::ChangedPolicy | Self::ChangedProtect
+            | Self::ChangedRoute | Self::ChangedScope | Self::ChangedStore
+        )
+    }
 }
 
 codes! {

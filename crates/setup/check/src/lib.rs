@@ -17,7 +17,9 @@
 //! A new kind of finding needs a row in `codes.rs`, and a rule that reports it. [`explain`] prints
 //! such a row.
 
+mod change_kind;
 mod codes;
+mod comparison;
 mod loader;
 mod report;
 pub mod rules;
@@ -27,7 +29,7 @@ mod unfilled;
 
 use std::path::PathBuf;
 
-use envoy_yaml::{File, Filter, Group, InputError, Lookup, Manifest, Set, is_same_place};
+use envoy_yaml::{File, Filter, Group, InputError, Lookup, Manifest, Set};
 use idempotency::config::Config;
 
 use crate::report::outcome::Outcome;
@@ -43,9 +45,10 @@ use crate::rules::redis::{link, password, service};
 use crate::rules::{grpc, reader};
 
 pub use crate::codes::Code;
+pub use crate::comparison::{Comparison, Generated, compare};
 pub use crate::loader::{ConfigLoader, LoadedConfig};
 pub use crate::report::acceptance::{accepting_comment, how_to_accept};
-pub use crate::report::allow::{ChangeComments, allowed_by_comments, allowed_warnings, is_allowed};
+pub use crate::report::allow::{Comments, allowed_by_comments, allowed_warnings, is_allowed};
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
 pub use crate::report::{Finding, Report, Severity, repeats};
@@ -53,7 +56,7 @@ pub use crate::rules::change;
 pub use crate::rules::config::{rule_warnings, run_warnings};
 pub use crate::rules::envoy::native::{NEEDS_URL, NEEDS_URL_ADVICE};
 pub use crate::rules::retry::{describe_retries, describe_retry, group_by_retry};
-pub use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
+pub use crate::run_store::{RunStoreChange, RunStores};
 pub use crate::spelling::did_you_mean;
 pub use crate::unfilled::check_filled_in;
 
@@ -66,19 +69,27 @@ pub struct Options {
     pub allow: Vec<String>,
     pub separately: bool,
     pub require_module: bool,
-    /// With `None`, the stores under `run` are not compared.
-    pub compare_run_stores: Option<CompareRunStores>,
 }
 
 /// The files that were checked, and their findings.
 #[derive(Debug)]
 pub struct Validation {
-    set: Set,
+    pub set: Set,
+    /// The files of `--against`.
+    pub old: Option<Set>,
     outcome: Outcome,
     is_strict: bool,
 }
 
 impl Validation {
+    /// Adds the result of comparing `set` with `old`.
+    pub fn add_changes(&mut self, mut findings: Vec<Finding>, allow_errors: &[String]) {
+        for finding in &mut findings {
+            finding.advice.push_str(finding.validate_advice);
+        }
+        self.outcome.add(&self.set, findings, allow_errors);
+    }
+
     pub fn has_passed(&self) -> bool {
         self.outcome.count(Severity::Error) == 0
             && !(self.is_strict && self.outcome.count(Severity::Warning) > 0)
@@ -96,7 +107,7 @@ impl Validation {
 /// The checks of a mesh's resources, for a group's filters and their settings.
 pub type CheckMesh = fn(&Manifest, &[(&Filter, Config)], &mut Report);
 
-/// Reads the files, and runs every rule on them.
+/// Reads the files, and runs every rule on the new ones. It leaves the comparison to the caller.
 pub fn validate(
     options: &Options,
     config_loader: &mut ConfigLoader<'_>,
@@ -124,7 +135,7 @@ pub fn validate(
         .groups
         .iter()
         .zip(completed_configs)
-        .map(|(group, completed)| check_group(&set, group, completed.as_ref(), check_mesh))
+        .map(|(group, completed)| check_group(group, completed.as_ref(), check_mesh))
         .collect();
 
     let has_filter = !options.separately && set.filters().next().is_some();
@@ -133,23 +144,20 @@ pub fn validate(
         presence::check_filter(group, can_share_filter, options.separately, report);
         presence::check_kinds(&group.manifest, report);
         module_path::check(&set, group, options.require_module, report);
+        password::check(&set, group, report);
     }
 
     if !options.separately {
         presence::check_duplicates(&set, &mut reports);
     }
     if let Some(old) = &old {
-        against::check(&set, old, options.compare_run_stores, &mut reports);
         against::xds_files::check(&set, old, &old_xds_files, &mut reports);
-
-        for finding in reports.iter_mut().flat_map(|report| &mut report.findings) {
-            finding.advice.push_str(finding.validate_advice);
-        }
     }
 
-    let outcome = Outcome::new(&set, reports, &options.allow, ChangeComments::Apply);
+    let outcome = Outcome::new(&set, reports, &options.allow, Comments::All);
     Ok(Validation {
         set,
+        old,
         outcome,
         is_strict: options.strict,
     })
@@ -158,7 +166,10 @@ pub fn validate(
 /// Checks a single file that is held in memory. Returns its findings, without those that its
 /// comments allow.
 pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
-    Ok(findings_in(&Set::from_file(file)?))
+    Ok(findings_in(&Set::from_file(
+        file,
+        Lookup::WorkingDirectoryFirst,
+    )?))
 }
 
 /// Like [`findings`], for a caller that needs the parsed file too.
@@ -166,106 +177,14 @@ pub fn findings_in(set: &Set) -> Vec<Finding> {
     let reports = set
         .groups
         .iter()
-        .map(|group| check_group(set, group, None, |_, _, _| {}))
+        .map(|group| check_group(group, None, |_, _, _| {}))
         .collect();
 
-    let outcome = Outcome::new(set, reports, &[], ChangeComments::Apply);
-    outcome
-        .files
-        .into_iter()
-        .flat_map(|file| file.findings)
-        .collect()
-}
-
-/// What a new file does to the retries of earlier requests.
-#[derive(Debug, Default)]
-pub struct Comparison {
-    /// Errors first.
-    pub findings: Vec<Finding>,
-    /// What is wrong with the arguments of `--allow`.
-    pub allow_errors: Vec<String>,
-}
-
-/// Makes only the comparison of `validate --against`, for a new file that is held in memory.
-pub fn compare_file(
-    file: File,
-    against: &[PathBuf],
-    allow: &[String],
-    comments: ChangeComments,
-    config_loader: &mut ConfigLoader<'_>,
-) -> Result<Comparison, InputError> {
-    let is_printed = file.name == "-";
-    // To replace a file changes none of its xDS files, so both sides then read the same ones.
-    let replaces_old = !is_printed
-        && against
-            .iter()
-            .all(|old| is_same_place(old, file.name.as_ref()));
-    let old_lookup = if replaces_old {
-        Lookup::WorkingDirectoryFirst
-    } else {
-        Lookup::OwnFoldersFirst
-    };
-    let Some(mut old) = against::read(against, &[], false, old_lookup)? else {
-        return Ok(Comparison::default());
-    };
-    loader::complete_configs(&mut old, config_loader);
-
-    let mut reports = [Report::default()];
-    let new = if replaces_old {
-        Set::from_file(file)?
-    } else {
-        let old_xds_files = against::xds_files::paths(&old);
-        let new = Set::from_file_with(file, Lookup::Avoiding(&old_xds_files))?;
-        against::xds_files::check(&new, &old, &old_xds_files, &mut reports);
-        against::xds_files::check_unread_new(&new, &old, &mut reports[0]);
-        new
-    };
-    Ok(compare_sets(&new, &old, reports.into(), allow, comments))
-}
-
-/// The same comparison with Envoy's `/config_dump`, which is held in memory too. Only `allow` can
-/// accept a change: the new file's comments are ignored.
-pub fn compare_with_dump(
-    file: File,
-    dump: File,
-    allow: &[String],
-) -> Result<Comparison, InputError> {
-    let old = Set::from_file(dump)?;
-    let new = Set::from_file(file)?;
-    let reports = vec![Report::default()];
-    Ok(compare_sets(
-        &new,
-        &old,
-        reports,
-        allow,
-        ChangeComments::Ignore,
-    ))
-}
-
-fn compare_sets(
-    new: &Set,
-    old: &Set,
-    mut reports: Vec<Report>,
-    allow: &[String],
-    comments: ChangeComments,
-) -> Comparison {
-    against::check(new, old, None, &mut reports);
-
-    let outcome = Outcome::new(new, reports, allow, comments);
-    let findings = outcome.files.into_iter().flat_map(|file| file.findings);
-    Comparison {
-        findings: findings.collect(),
-        allow_errors: outcome.allow_errors,
-    }
+    Outcome::new(set, reports, &[], Comments::OfFile).into_findings()
 }
 
 /// Runs the rules that look at one group of files.
-fn check_group(
-    set: &Set,
-    group: &Group,
-    completed: Option<&LoadedConfig>,
-    check_mesh: CheckMesh,
-) -> Report {
+fn check_group(group: &Group, completed: Option<&LoadedConfig>, check_mesh: CheckMesh) -> Report {
     let manifest = &group.manifest;
     let mut report = Report::default();
 
@@ -331,9 +250,6 @@ fn check_group(
     order::check_pairs(&loaded, &mut report);
     bypass::check(manifest, &loaded, &mut report);
     reader::check(manifest, &loaded, &mut report);
-    if loaded.iter().any(|(_, config)| config.redis().is_some()) {
-        password::check(set, group, &mut report);
-    }
     check_mesh(manifest, &loaded, &mut report);
 
     report

@@ -8,19 +8,6 @@ use crate::report::acceptance::accepting_comment;
 use crate::report::allow::{allowed_by_comments, is_allowed};
 use crate::report::{Finding, Severity};
 
-/// The filter fills these into the body of a refusal.
-const PLACEHOLDERS: [&str; 9] = [
-    "status",
-    "refusal",
-    "title",
-    "detail",
-    "reason",
-    "retry_after",
-    "instance",
-    "record",
-    "jsonrpc_id",
-];
-
 /// Fails if a key or a value of `file` has a variable, unless a comment in `file` or in one of the
 /// `sources` from which it was made accepts that.
 pub fn check_filled_in(file: &File, sources: &[&File]) -> Result<(), InputError> {
@@ -84,7 +71,9 @@ fn collect_variables(node: &Node, variables: &mut Vec<Variable>) {
     let keys = node.members().iter().map(|(key, _)| key.as_str());
 
     for name in keys.chain(node.text()).flat_map(variable_names) {
-        if !PLACEHOLDERS.contains(&name) && variables.iter().all(|known| known.name != name) {
+        if !idempotency::config::is_placeholder(name)
+            && variables.iter().all(|known| known.name != name)
+        {
             variables.push(Variable {
                 name: name.to_owned(),
                 span: node.span(),

@@ -1,14 +1,12 @@
-//! The SQLite file or the PostgreSQL in which the runner keeps the records, and the service through
-//! which Envoy reaches it.
+//! The SQLite file or the PostgreSQL in which the store service keeps the records.
 
 use std::path::Path;
 use std::time::Duration;
 
-use idempotency_sql_store::{Engine, Location, Marker, Opened, Purpose};
-use idempotency_store_service::Local;
+use idempotency_protect::digest;
+use idempotency_sql_store::{Closing, Engine, Location, Marker, Opened, Purpose};
 
-use crate::error::Error;
-use crate::journal::digest;
+use crate::Error;
 use crate::state::state_folder;
 
 /// How long a drop waits for the database to close. Acknowledged writes are safe even if it
@@ -27,30 +25,26 @@ pub struct Database {
     pub size_limit: Option<u64>,
     /// The ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
-    /// `None` once it is closed.
-    engine: Option<Engine>,
+    pub(crate) engine: Engine,
+    /// It is dropped after the last handle of the engine.
+    _closing: Closing,
 }
 
 impl Database {
-    /// Opens the database, or creates it if its address has never had one. `settings` is the
-    /// configuration file, if there is one.
+    /// Opens the database, or creates it unless the `marker` says that its address has had one.
     pub(crate) fn open(
         options: &idempotency_settings::Database,
-        settings: Option<&Path>,
+        purpose: Purpose,
+        marker: Marker,
     ) -> Result<Self, Error> {
         let location = options.location.clone();
-        // Settings from standard input have no folder.
-        let folder = settings
-            .filter(|file| file.is_file())
-            .and_then(Path::parent);
-        let marker = store_marker(&location, folder);
         let size_limit = options.size_limit;
         let Opened {
             engine,
             is_new,
             is_lost,
             risks,
-        } = location.serve_marked(Purpose::Run, size_limit, marker)?;
+        } = location.serve_marked(purpose, size_limit, marker)?;
 
         Ok(Self {
             location,
@@ -58,39 +52,9 @@ impl Database {
             is_lost,
             size_limit,
             risks,
-            engine: Some(engine),
+            _closing: engine.closing(CLOSE_TIMEOUT),
+            engine,
         })
-    }
-
-    pub(crate) fn take_new_risks(&self) -> Vec<String> {
-        self.engine
-            .as_ref()
-            .map(Engine::take_new_risks)
-            .unwrap_or_default()
-    }
-
-    /// Starts the store service for Envoy on a Unix socket. Returns `None` if the database is
-    /// closed.
-    pub(crate) fn serve(&self, socket: &Path) -> Result<Option<Local>, Error> {
-        let Some(engine) = self.engine.clone() else {
-            return Ok(None);
-        };
-        let service = Local::start(socket, engine)
-            .map_err(|error| Error::usage(format!("can't open {}: {error}", socket.display())))?;
-        Ok(Some(service))
-    }
-
-    /// Why requests get 503 at the moment, if they do.
-    pub(crate) fn outage(&self) -> Option<String> {
-        Some(self.engine.as_ref()?.trouble()?.message)
-    }
-}
-
-impl Drop for Database {
-    fn drop(&mut self) {
-        if let Some(engine) = self.engine.take() {
-            engine.close(CLOSE_TIMEOUT);
-        }
     }
 }
 

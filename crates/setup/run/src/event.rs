@@ -2,28 +2,32 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
-use envoy_admin::drain::Report;
+use envoy_admin::drain::{Awaited, Report};
 use envoy_templates::address::Address;
 use idempotency::config::Config;
+use idempotency_protect::store::Redis;
 use idempotency_records::audit::WriteAudit;
 use idempotency_settle::Endpoint;
 
 use crate::access_log::{Contact, Request};
 use crate::database::Database;
-use crate::error::Error;
-use crate::redis::Redis;
 
 pub trait Reporter {
     /// While Envoy runs, this must not wait for a reader of the output.
     fn event(&self, event: Event<'_>);
 
     /// A writer of audit lines, for the console or for `settle`.
-    fn audit(&self) -> WriteAudit;
+    fn audit(&self) -> WriteAudit {
+        Box::new(|_| Err(std::io::ErrorKind::Unsupported.into()))
+    }
 
     /// Whether an audit line is not yet written. A stop waits for it.
-    fn owes_audit_lines(&self) -> bool;
+    fn owes_audit_lines(&self) -> bool {
+        false
+    }
 }
 
 pub enum Event<'a> {
@@ -39,7 +43,14 @@ pub enum Event<'a> {
     WaitingForEnvoy {
         waited: Duration,
     },
+    Starting {
+        envoy: &'a Path,
+        file: &'a str,
+    },
+    /// The Envoy of the built-in bootstrap accepts clients.
     Started(Started<'a>),
+    /// The user's own Envoy does.
+    Ready(State),
     Request(Request<'a>),
     /// The service is reached differently than before.
     Contact {
@@ -50,11 +61,17 @@ pub enum Event<'a> {
     StoreRecovered,
     Reloaded {
         file: &'a str,
+        state: State,
+    },
+    /// `SIGHUP` or an edit has nothing for Envoy.
+    Unchanged {
+        file: &'a str,
     },
     /// Envoy has taken the new certificate for clients.
     Renewed,
-    /// The previous configuration stays in use.
-    NotReloaded(&'a Error),
+    /// Says why a change is not live.
+    NotReloaded(&'a str),
+    Note(&'a str),
     Warning(&'a str),
     /// The same warnings twice: one by one for programs, and with equal ones grouped for people.
     Warnings {
@@ -79,12 +96,24 @@ pub enum Event<'a> {
         work: Work,
         limit: Duration,
     },
+    /// The same, if `run` doesn't see Envoy's log, and so can't tell streams from other requests.
+    Awaiting {
+        awaited: Awaited,
+        limit: Duration,
+    },
     /// What has happened during the drain.
     Drained(&'a Report),
     Stopped,
 }
 
-/// Envoy accepts clients.
+/// What Envoy's configuration means for its operator.
+#[derive(Clone, Copy)]
+pub struct State {
+    pub is_enforcing: bool,
+    /// How long a stop waits for running requests.
+    pub drain_timeout: Duration,
+}
+
 #[derive(Clone, Copy)]
 pub struct Started<'a> {
     pub listen: SocketAddr,

@@ -3,20 +3,16 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use envoy_admin::Admin;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use idempotency_settle::{Metrics, PROMETHEUS};
 use idempotency_store_service::{HealthSource, serve_probes};
-use reqwest::Method;
 
-use crate::error::Error;
-use crate::network;
-
-const POLL_PAUSE: Duration = Duration::from_millis(200);
+use crate::Error;
+use crate::process::network;
 
 /// The probe endpoints. They answer until the process ends, or a [`Closing`] is dropped.
 #[derive(Clone)]
@@ -39,10 +35,9 @@ struct State {
     /// The admin client, which is set when Envoy serves clients.
     admin: OnceLock<Admin>,
     settle: OnceLock<Arc<Metrics>>,
-    /// The probes of a store service that is a process of its own.
-    store_service: Mutex<Option<Admin>>,
+    /// It doesn't keep the store open.
+    store_service: OnceLock<Weak<dyn HealthSource>>,
     awaits_login: AtomicBool,
-    awaits_store: AtomicBool,
     lacks_jwks: AtomicBool,
     is_stopping: AtomicBool,
 }
@@ -99,28 +94,9 @@ impl Probes {
         self.state.awaits_login.store(awaits, Ordering::Relaxed);
     }
 
-    /// Makes `/readyz` fail until a store service that `follow_store_service` gets is ready.
-    pub fn await_store_service(&self) {
-        self.state.awaits_store.store(true, Ordering::Relaxed);
-    }
-
-    /// Adds the metrics of the store service whose probes are at `address`, and blocks until that
-    /// service is ready or has ended.
-    pub fn follow_store_service(&self, address: SocketAddr) {
-        let Ok(service) = Admin::from_address(address) else {
-            return;
-        };
-        if let Ok(mut followed) = self.state.store_service.lock() {
-            *followed = Some(service.clone());
-        }
-
-        while service.call(Method::GET, "/readyz").is_err() {
-            if service.is_closed() {
-                return;
-            }
-            std::thread::sleep(POLL_PAUSE);
-        }
-        self.state.awaits_store.store(false, Ordering::Relaxed);
+    /// Adds the readiness and the metrics of a store service.
+    pub fn add_store_service(&self, service: &Arc<dyn HealthSource>) {
+        let _ = self.state.store_service.set(Arc::downgrade(service));
     }
 
     pub fn set_stopping(&self) {
@@ -152,7 +128,8 @@ impl HealthSource for State {
         if self.awaits_login.load(Ordering::Relaxed) {
             return Some("the store has not accepted the password yet: the log says why");
         }
-        if self.awaits_store.load(Ordering::Relaxed) {
+        let service = self.store_service.get().and_then(Weak::upgrade);
+        if service.is_some_and(|service| service.not_ready_reason().is_some()) {
             return Some("the store has not accepted a write yet: the log says why");
         }
         self.lacks_jwks
@@ -163,32 +140,26 @@ impl HealthSource for State {
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
         Box::pin(async {
             let admin = self.admin.get()?.clone();
-            let store_service = self.store_service.lock().ok()?.clone();
             // A scrape whose client has left is skipped, so that the queue is no longer than the
             // open connections.
             let (sender, text) = tokio::sync::oneshot::channel();
             tokio::task::spawn_blocking(move || {
                 if !sender.is_closed() {
-                    let _ = sender.send(scrape(&admin, store_service.as_ref()));
+                    let _ = sender.send(admin.prometheus());
                 }
             });
 
             let mut text = text.await.ok()?.ok()?;
+            if let Some(service) = self.store_service.get().and_then(Weak::upgrade)
+                && let Some((_, more)) = service.metrics().await
+            {
+                // That line belongs to OpenMetrics, and Envoy writes the format of Prometheus.
+                text.push_str(more.trim_end_matches("# EOF\n"));
+            }
             if let Some(settle) = self.settle.get() {
                 text.push_str(&settle.text());
             }
             Some((PROMETHEUS, text))
         })
     }
-}
-
-/// Envoy's metrics, and those of the store service unless it is down.
-fn scrape(envoy: &Admin, store_service: Option<&Admin>) -> Result<String, String> {
-    let mut text = envoy.prometheus()?;
-
-    if let Some(Ok(more)) = store_service.map(|service| service.call(Method::GET, "/metrics")) {
-        // That line belongs to OpenMetrics, and Envoy writes the format of Prometheus.
-        text.push_str(more.trim_end_matches("# EOF\n"));
-    }
-    Ok(text)
 }

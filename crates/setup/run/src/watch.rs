@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use envoy_yaml::InputError;
 use envoy_yaml::limits::read;
 
 /// For how many polls a new content must stay the same, so that a file that is being written is not
@@ -9,7 +10,7 @@ use envoy_yaml::limits::read;
 const STEADY_POLLS: u8 = 3;
 
 /// The bytes of the files, or why one can't be read.
-pub type Content = Result<Vec<u8>, String>;
+pub type Content = Result<Vec<u8>, InputError>;
 
 pub struct Watch {
     paths: Vec<PathBuf>,
@@ -72,7 +73,7 @@ impl Watch {
 fn read_all(paths: &[PathBuf]) -> Content {
     let mut content = Vec::new();
     for path in paths {
-        content.extend(read(path).map_err(|error| error.0)?);
+        content.extend(read(path)?);
     }
     Ok(content)
 }

@@ -41,5 +41,5 @@ pub use self::options::{
 pub use self::proxy::{Proxy, Tokens};
 pub use self::resolved::Settings;
 pub use self::store::{Client, Database, RedisLogin, RedisStore, Store};
-pub use self::values::{parse_duration, parse_duration_or_zero, parse_local};
+pub use self::values::{InvalidValue, parse_duration, parse_duration_or_zero, parse_local};
 pub use self::write::DEFAULT_FILE;

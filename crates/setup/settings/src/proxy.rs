@@ -98,7 +98,9 @@ impl ProxyOptions {
         };
 
         let endpoint = Endpoint::parse(url)?;
-        endpoint.check_not(self.listen.unwrap_or(LISTEN))?;
+        endpoint
+            .check_not(self.listen.unwrap_or(LISTEN))
+            .map_err(|error| error.to_string())?;
         Ok(Some(endpoint))
     }
 

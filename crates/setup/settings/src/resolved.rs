@@ -234,7 +234,7 @@ impl Settings {
         let name = self.options.forward_key_as.as_deref();
         name.map(|name| ForwardedKey::new(name, config))
             .transpose()
-            .map_err(|why| InvalidOption::new("forward_key_as", why))
+            .map_err(|why| InvalidOption::new("forward_key_as", why.to_string()))
     }
 
     /// What the options add to a file under any subcommand. `check_for_run` sets the two fields

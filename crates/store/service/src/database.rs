@@ -9,23 +9,28 @@ use tokio::time::sleep;
 use crate::probe::RETRY_PAUSE;
 use crate::state::State;
 
-/// Polls the engine's health for as long as the service runs, and passes it on to the log, the
+/// Polls the engine's health for as long as the service runs, and passes it on to the
 /// readiness, the gauge and `has_lost_store`. It sends no probes, because the engine does.
 pub async fn watch(state: &State, engine: &Engine, has_lost_store: watch::Sender<bool>) {
-    let mut logged = None;
     loop {
-        let trouble = engine.trouble();
         let has_written = engine.has_written();
-        let is_lost = trouble
-            .as_ref()
+        let is_lost = engine
+            .trouble()
             .is_some_and(|error| matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Invalid));
 
         has_lost_store.send_replace(is_lost);
         state.metrics.redis_up.set((has_written && !is_lost).into());
         state.has_written.store(has_written, Ordering::Relaxed);
+        sleep(RETRY_PAUSE).await;
+    }
+}
 
-        // Only changes are logged, and nothing before the first write or failure.
-        if (has_written || trouble.is_some()) && logged.as_ref() != Some(&trouble) {
+/// Logs each change of the engine's health, and nothing before the first write or failure.
+pub async fn log_health(engine: Engine) {
+    let mut logged = None;
+    loop {
+        let trouble = engine.trouble();
+        if (engine.has_written() || trouble.is_some()) && logged.as_ref() != Some(&trouble) {
             match &trouble {
                 Some(why) => log::warn!("{why}"),
                 None => log::info!("the database answers"),

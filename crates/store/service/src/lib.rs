@@ -15,7 +15,7 @@ mod accept;
 mod admin;
 mod connection;
 mod database;
-mod local;
+mod hosted;
 mod message;
 mod metrics;
 mod probe;
@@ -31,7 +31,7 @@ mod stream;
 mod token;
 
 pub use self::admin::{HealthSource, serve_probes};
-pub use self::local::Local;
+pub use self::hosted::{Endpoint, Hosted};
 pub use self::probe::COMPACT_PROBES;
 pub use self::server::{block_on, serve};
 pub use self::settings::{Limits, STORE_DIGEST_HEADER, STORE_PATH, Settings};

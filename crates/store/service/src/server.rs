@@ -3,6 +3,7 @@
 //! A retired connection is about to close: it admits no new stream, and its streams are asked to
 //! move to another.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::accept::accept;
+use crate::connection::Socket;
 use crate::metrics::Counted;
 use crate::refusal::TOO_MANY_CONNECTIONS;
 use crate::settings::Settings;
@@ -67,6 +69,9 @@ async fn serve_until(
         connections.clone(),
     ));
     background.spawn(watch_store(Arc::clone(&state), has_lost_store));
+    if let Store::Database(engine) = &state.store {
+        background.spawn(database::log_health(engine.clone()));
+    }
     if let Some(admin) = admin {
         background.spawn(admin::serve_probes(admin, Arc::clone(&state) as _));
     }
@@ -81,7 +86,7 @@ async fn serve_until(
         sleep(state.settings.drain_time).await;
     };
     tokio::select! {
-        () = accept_filters(listener, &state, &connections) => {}
+        () = accept_filters(|| listener.accept(), &state, &connections) => {}
         () = drain => {}
     }
 
@@ -91,7 +96,7 @@ async fn serve_until(
 }
 
 /// Watches the store's health and risks for as long as the service runs.
-async fn watch_store(state: Arc<State>, has_lost_store: watch::Sender<bool>) {
+pub(crate) async fn watch_store(state: Arc<State>, has_lost_store: watch::Sender<bool>) {
     match &state.store {
         Store::Redis(redis) => {
             tokio::join!(
@@ -105,13 +110,13 @@ async fn watch_store(state: Arc<State>, has_lost_store: watch::Sender<bool>) {
 
 /// Accepts and serves connections up to their limit, and never returns. Each connection holds a
 /// receiver of `connections` until it has closed.
-async fn accept_filters(
-    listener: TcpListener,
+pub(crate) async fn accept_filters<S: Socket, A, F: Future<Output = io::Result<(S, A)>>>(
+    next: impl Fn() -> F,
     state: &Arc<State>,
     connections: &watch::Sender<()>,
 ) {
     loop {
-        let (socket, _) = accept(|| listener.accept()).await;
+        let (socket, _) = accept(&next).await;
         let Some(counted) = Counted::increment_below(
             &state.metrics.connections,
             state.settings.limits.connections,

@@ -43,6 +43,20 @@ pub struct Limits {
     pub patience: Duration,
 }
 
+/// For a single instance: it serves every prefix without a token, and keeps each connection.
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            key_prefix: String::new(),
+            store_digest: String::new(),
+            tokens: Vec::new(),
+            drain_time: Duration::ZERO,
+            max_connection_age: Duration::MAX,
+            limits: Limits::default(),
+        }
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {

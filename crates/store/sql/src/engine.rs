@@ -101,6 +101,20 @@ struct Worker {
     health: Arc<Mutex<Health>>,
 }
 
+/// See [`Engine::closing`].
+pub struct Closing {
+    ended: Arc<Mutex<Receiver<()>>>,
+    timeout: Duration,
+}
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        if let Ok(ended) = self.ended.lock() {
+            let _ = ended.recv_timeout(self.timeout);
+        }
+    }
+}
+
 impl Engine {
     /// Starts the thread. Without a `backend`, it connects in the background. Beyond `size_limit`
     /// bytes, no new key is claimed.
@@ -141,13 +155,19 @@ impl Engine {
         })
     }
 
-    /// Drops the last handle, and waits for the database to be closed. That leaves an SQLite file
-    /// without a log beside it.
-    pub fn close(self, timeout: Duration) {
-        drop(self.calls);
-        if let Ok(ended) = self.ended.lock() {
-            let _ = ended.recv_timeout(timeout);
+    /// Returns a guard whose drop waits for the database to be closed, for at most `timeout`. That
+    /// follows the drop of the last handle, and leaves an SQLite file without a log beside it.
+    pub fn closing(&self, timeout: Duration) -> Closing {
+        Closing {
+            ended: Arc::clone(&self.ended),
+            timeout,
         }
+    }
+
+    /// Drops the last handle, and waits as [`Self::closing`] does.
+    pub fn close(self, timeout: Duration) {
+        let _closing = self.closing(timeout);
+        drop(self);
     }
 
     /// Queues a call, whose outcome goes to `on_outcome` exactly once. A call whose turn has not

@@ -6,6 +6,8 @@
 pub struct Error {
     pub kind: ErrorKind,
     pub message: String,
+    /// Whether the server has refused the user or the password.
+    pub is_refused_login: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +27,7 @@ impl Error {
         Self {
             kind,
             message: message.into(),
+            is_refused_login: false,
         }
     }
 

@@ -32,7 +32,7 @@ mod wire;
 
 pub use self::backend::{Backend, Listed, NEW_STORE_RISK, Page, Row, Swap, Wanted};
 pub use self::batch::{Batches, Job, MAX_ROUNDS, execute};
-pub use self::engine::{Engine, OnOutcome, Outcome, Reopen};
+pub use self::engine::{Closing, Engine, OnOutcome, Outcome, Reopen};
 pub use self::error::{Error, ErrorKind};
 pub use self::forgotten::note_forgotten;
 pub use self::history_row::HistoryRow;
@@ -41,7 +41,7 @@ pub use self::location::{Location, Opened, Purpose, URL};
 pub use self::marker::Marker;
 pub use self::postgres::{
     ASYNCHRONOUS_STANDBYS, ASYNCHRONOUS_STANDBYS_REMEDY, Inspection, PASSWORD, Postgres,
-    SCHEMA as POSTGRES_SCHEMA, Standbys, is_refused_login,
+    SCHEMA as POSTGRES_SCHEMA, Standbys,
 };
 pub use self::server::ServerKind;
 pub use self::sqlite::{Configurations, DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};

@@ -191,7 +191,9 @@ pub fn command(arguments: &[&str]) -> Command {
     for name in [
         "IDEMPOTENCY_STORE_URL",
         "IDEMPOTENCY_REDIS_URL",
+        "IDEMPOTENCY_STORE_TOKEN",
         "REDIS_PASSWORD",
+        "PGPASSWORD",
         "NO_COLOR",
         "USER",
     ] {

@@ -28,6 +28,13 @@ impl Scratch {
         path.to_str().unwrap().to_owned()
     }
 
+    /// Like [`Self::put`], for a file that can be executed.
+    pub fn put_program(&self, name: &str, text: &str) -> String {
+        let path = self.path().join(name);
+        crate::files::write_program(&path, text);
+        path.display().to_string()
+    }
+
     /// Writes the configuration of a case of `tests/config/`.
     pub fn put_case(&self, name: &str) -> String {
         self.put(

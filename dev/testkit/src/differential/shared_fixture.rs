@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::{Value, json};
 
 use super::case::{FOLDER, load};
 use super::scenario::Scenario;
 use super::services::Services;
-use crate::cli::Cli;
 use crate::merge::parse_yaml;
 use crate::scratch::Scratch;
 use crate::{Port, Tls};
@@ -83,7 +81,7 @@ impl SharedFixture {
     pub fn protect(&self, bootstrap: &Value, scenarios: &[Scenario], module: &Path) -> Value {
         self.folder.put("envoy.json", &format!("{bootstrap:#}"));
 
-        let mut command = Command::new(Cli::path());
+        let mut command = crate::cli::command(&[]);
         command
             .current_dir(self.folder.path())
             .args(["envoy-snippet", "rules.yaml", "--into", "envoy.json"])

@@ -9,9 +9,9 @@ use envoy_admin::address::Address;
 use envoy_admin::drain::{Drain, Options, Stop};
 
 use self::verdict::Verdict;
+use crate::config_file;
 use crate::drain_report::{self, Progress};
 use crate::exit::{Exit, Failure};
-use crate::last_output::LastOutput;
 use crate::output::Output;
 
 /// Let the requests in your own Envoy finish, before you stop it.
@@ -80,7 +80,7 @@ pub struct Args {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let url = match &args.url {
         Some(url) => url.clone(),
-        None if args.dry_run => LastOutput::in_this_folder("URL", output)?.admin()?,
+        None if args.dry_run => config_file::last_output("URL", output)?.admin()?,
         None => {
             return Err(Failure::usage(
                 "<URL> is missing. Specify the address of Envoy's admin interface, such as \
@@ -137,7 +137,7 @@ fn tell_load_balancer(drain: &Drain, output: &Output) -> bool {
         }
         Ok(false) => false,
         Err(warning) => {
-            output.warn(&warning);
+            output.warn(&warning.message);
             false
         }
     }

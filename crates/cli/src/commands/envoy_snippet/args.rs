@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::generated::link::DEFAULT_CA;
+use idempotency_protect::own::link::DEFAULT_CA;
 
 /// Print the Envoy configuration that the filter's settings need.
 ///

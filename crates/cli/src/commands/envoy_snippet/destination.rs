@@ -5,15 +5,17 @@ use std::path::Path;
 
 use envoy_yaml::{File, FileKind, Span};
 use idempotency_check::{Code, Finding, Severity};
+use idempotency_protect::Verdict;
+use idempotency_protect::commands::snippet::{Baseline, compare};
+use idempotency_protect::folder::replace_file::{self, Staged};
+use idempotency_protect::text::{self, has_content, is_one_file};
 use serde_json::{Map, Value};
 
 use super::args::Args;
 use super::heading;
 use crate::exit::{Exit, Failure};
-use crate::generated::comparison::{Baseline, Comparison, NOT_WRITTEN};
-use crate::generated::text::{self, has_content, is_one_file};
 use crate::output::Output;
-use crate::replace_file::{self, Staged};
+use crate::verdict::VerdictReport;
 
 /// A result on its way to the user.
 pub struct Delivery<'a> {
@@ -22,7 +24,8 @@ pub struct Delivery<'a> {
     text: String,
     /// The files whose content, and so whose secrets, the text has.
     sources: Vec<Metadata>,
-    comparison: Comparison,
+    verdict: Verdict,
+    notes: Vec<String>,
 }
 
 /// Fails if the result would replace a file that Envoy or the next run needs as it is.
@@ -60,27 +63,27 @@ impl<'a> Delivery<'a> {
         let text = text::finish(generated, file, &heading::lines(args))?;
 
         let baseline = Baseline {
-            comments: idempotency_check::ChangeComments::Apply,
             replaced: file,
             against: &args.against,
             allow: &args.allow,
         };
         let lost_listeners = file.and_then(|replaced| lost_listeners(args, replaced));
-        let comparison = Comparison::new(baseline, &text, lost_listeners)?;
+        let (verdict, notes) = compare(baseline, &text, Vec::from_iter(lost_listeners))?;
 
         let inputs = std::iter::once(&args.file).chain(&args.into);
         Ok(Self {
             file,
             text,
             sources: text::sources(inputs.map(|input| input_path(input))),
-            comparison,
+            verdict,
+            notes,
         })
     }
 
     /// Writes or prints the text, unless the comparison forbids it. With `--json`, standard output
     /// gets `report` in either case, with the text and the findings.
     pub fn send(&self, mut report: Map<String, Value>, output: &Output) -> Result<(), Failure> {
-        let is_refused = self.comparison.has_error();
+        let is_refused = self.verdict.is_refused();
 
         if let Some(path) = self.file.filter(|_| !is_refused) {
             replace_file::stage(path, self.text.as_bytes(), &self.sources)
@@ -90,11 +93,11 @@ impl<'a> Delivery<'a> {
 
         if output.json {
             if is_refused {
-                report.insert("error".to_owned(), NOT_WRITTEN.into());
+                report.insert("error".to_owned(), self.report().not_written().into());
             } else {
                 report.insert("yaml".to_owned(), self.text.as_str().into());
             }
-            self.comparison.add_to(&mut report);
+            self.report().add_to(&mut report);
             output.print_json(&Value::Object(report));
         } else if self.file.is_none() && !is_refused {
             output.print(&self.text);
@@ -104,7 +107,15 @@ impl<'a> Delivery<'a> {
 
     /// Prints the findings of the comparison, which come after all other messages.
     pub fn finish(self, output: &Output) -> Exit {
-        self.comparison.conclude(output)
+        self.report().conclude(output)
+    }
+
+    fn report(&self) -> VerdictReport<'_> {
+        VerdictReport {
+            verdict: &self.verdict,
+            notes: &self.notes,
+            settings: None,
+        }
     }
 }
 

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use clap::ValueEnum;
+use idempotency_protect::text::PROTECT_HEADING;
 
 use super::args::Args;
-use crate::generated::text::PROTECT_HEADING;
 
 pub fn lines(args: &Args) -> [String; 2] {
     let mut sources = vec![file_name(&args.file)];

@@ -1,32 +1,30 @@
 //! `envoy-snippet --into`: prints a user's bootstrap with the filter.
 
-use std::path::Path;
-
 use envoy_yaml::File;
 use idempotency_add_filter::{Inserted, Insertion};
+use idempotency_protect::own::insert;
 use serde_json::{Map, json};
 
 use super::args::Args;
 use super::destination::Delivery;
 use crate::exit::{Exit, Failure};
-use crate::generated::insertion::{insert, print_changes, print_warnings};
+use crate::insertion::{print_changes, print_warnings};
 use crate::output::Output;
 
-/// Prints the bootstrap at `path` with the filter inserted. Without `--json`, the changes and
+/// Prints the bootstrap in `file` with the filter inserted. Without `--json`, the changes and
 /// warnings go to standard error.
 pub fn print(
     args: &Args,
-    path: &Path,
+    file: &File,
     insertion: &Insertion<'_>,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let file = File::read(path)?;
     let Inserted {
         text,
         changes,
         warnings,
         ..
-    } = insert(&file, insertion)?;
+    } = insert(file, insertion)?;
 
     let delivery = Delivery::new(args, &text)?;
     let mut report = Map::new();

@@ -12,10 +12,11 @@ use std::path::Path;
 
 use envoy_templates::address::{Address, Protocol};
 use envoy_templates::snippet::{Entries, Snippet};
-use envoy_yaml::Loaded;
+use envoy_yaml::{File, Loaded};
 use idempotency::config::Config;
-use idempotency_add_filter::{AdminSettings, Insertion};
+use idempotency_add_filter::{AdminSettings, Insertion, read_xds_files};
 use idempotency_check::{NEEDS_URL, NEEDS_URL_ADVICE, allowed_by_comments};
+use idempotency_protect::own::store::KEY_PREFIX_ADVICE;
 use idempotency_settings::{
     self as resolved, Client, ConfigFile, Given, Settings, StoreArgs, StoreOptions,
 };
@@ -24,7 +25,6 @@ pub use self::args::Args;
 use self::args::{Build, Topology};
 use self::destination::Delivery;
 use crate::exit::{Exit, Failure};
-use crate::generated::store::KEY_PREFIX_ADVICE;
 use crate::output::Output;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
@@ -63,7 +63,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         let mut allowed = allowed_by_comments(&file.file.bytes);
         allowed.extend_from_slice(&args.allow);
 
+        let bootstrap = File::read(path)?;
         let insertion = Insertion {
+            xds_files: &read_xds_files(&bootstrap)?,
             filter,
             written_settings: file.plugin.as_written(),
             store,
@@ -73,7 +75,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             vouched: &args.vouch_for,
             allowed: &allowed,
         };
-        return into::print(args, path, &insertion, output);
+        return into::print(args, &bootstrap, &insertion, output);
     }
 
     output.warn_of(idempotency_check::rule_warnings(&config));

@@ -6,16 +6,18 @@ use envoy_templates::address::Address;
 use envoy_templates::blocks::{Platform, Store};
 use envoy_yaml::{Loaded, is_same_place};
 use idempotency::config::Config;
+use idempotency_protect::own::link::DEFAULT_CA;
+use idempotency_protect::own::password::check_password_file;
+use idempotency_protect::own::store::{
+    KEY_PREFIX_ADVICE, for_envoy, redis_addresses, service_address,
+};
 use idempotency_settings::{Completed, ConfigFile, EnvoySection};
 
 use super::args::{Args, Topology};
 use super::destination;
 use super::store::{parse_http, redis_address};
 use crate::exit::Failure;
-use crate::generated::link::DEFAULT_CA;
-use crate::generated::store::{KEY_PREFIX_ADVICE, for_envoy, redis_addresses, service_address};
 use crate::output::Output;
-use crate::protection::password::check_password_file;
 
 /// Takes the section out of the file. Returns `None` if it has none, or if `--redis` replaces its
 /// embedded store.

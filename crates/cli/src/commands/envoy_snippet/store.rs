@@ -5,11 +5,11 @@ use std::path::Path;
 use envoy_templates::address::{Address, Protocol};
 use envoy_templates::blocks::{Endpoints, Nodes, Platform, Store};
 use idempotency::config::{Config, RedisConfig, StoreConfig};
+use idempotency_protect::own::link::{self, Connection};
 use idempotency_settings::envoy_address;
 
 use super::args::{Args, Topology};
 use crate::exit::Failure;
-use crate::generated::link::{self, Connection};
 use crate::output::Output;
 
 const DEFAULT_REDIS: &str = "127.0.0.1:6379";

@@ -2,16 +2,15 @@
 //! the cause.
 
 use clap::builder::PossibleValuesParser;
-use envoy_yaml::File;
 use idempotency::config::Config;
 use idempotency_check::repeats::{Group, group_findings};
 use idempotency_check::{Code, Finding, accepting_comment, run_warnings};
 use idempotency_settings::{Client, ConfigFile, EnvoySection, Given, Settings};
 
-use crate::acceptance::{self, Acceptance};
+use idempotency_protect::commands::risks_of_new_settings;
+use idempotency_protect::{Accepted, accepted};
+
 use crate::exit::Failure;
-use crate::generated::protected::add_filter;
-use crate::last_output::notes::Notes;
 
 #[derive(Debug, clap::Args)]
 pub struct AcceptanceArgs {
@@ -62,29 +61,19 @@ pub fn check(settings: &ConfigFile, config: &Config, risks: Vec<Finding>) -> Res
         .map(Group::describe)
         .collect();
     let step = "pass --allow CODE, which adds its line to the new file";
-    lines.push(acceptance::not_written(&acceptance::codes(&findings), step));
+    lines.push(accepted::not_written(&accepted::codes(&findings), step));
     Err(Failure::findings(lines.join("\n")))
 }
 
-/// Tries what `protect` will do. Its other errors are left to `protect`, since they need no new
-/// settings.
 fn for_own_envoy(
     settings: &ConfigFile,
     section: &EnvoySection,
     risks: Vec<Finding>,
 ) -> Result<Vec<Finding>, Failure> {
-    let bootstrap = File::read(&section.path(&section.file))?;
-    let notes = Notes::new(section, settings, &bootstrap).to_yaml();
-
-    let mut findings = Vec::new();
-    if let Ok(completed) = section.load(&settings.plugin)
-        && let Ok(inserted) = add_filter(settings, section, &completed, &bootstrap, &notes, &[])
-    {
-        findings = inserted.unaccepted;
-    }
+    let (bootstrap, mut findings) = risks_of_new_settings(settings, section)?;
     findings.extend(risks);
 
-    let acceptance = Acceptance::new(&[], &[&settings.file, &bootstrap]);
+    let acceptance = Accepted::new(&[], &[&settings.file, &bootstrap]);
     Ok(acceptance.missing_for(findings))
 }
 
@@ -103,5 +92,5 @@ fn for_run(
             &proxy.trust,
         )?);
     }
-    Ok(Acceptance::new(&[], &[&file.file]).missing_for(findings))
+    Ok(Accepted::new(&[], &[&file.file]).missing_for(findings))
 }

@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use envoy_templates::address::Address;
-use idempotency_run::{state_folder, store_marker};
+use idempotency_run::built_in::default_store;
+use idempotency_run::state_folder;
+use idempotency_run::store_marker;
 use idempotency_settings::DEFAULT_FILE;
 use idempotency_sql_store::Location;
 
 use super::Args;
-use crate::default_file;
 use crate::exit::Failure;
 
 /// Returns the file in which `run` has kept this upstream's records, unless the user names a store.
@@ -45,7 +46,7 @@ fn file_of_flags(args: &Args) -> Option<PathBuf> {
     }
 
     let upstream = Address::parse_upstream(args.proxy.upstream.as_ref()?).ok()?;
-    Some(state_folder()?.join(default_file::name(&upstream)))
+    Some(state_folder()?.join(default_store::file_name(&upstream)))
 }
 
 /// A lost file counts too, so that payments get 503 until the user accepts the loss.

@@ -3,10 +3,10 @@
 use envoy_yaml::File;
 use idempotency::config::Config;
 use idempotency_add_filter::find_total_ejections;
+use idempotency_protect::own::insertion_error;
 
 use super::Args;
 use crate::exit::Failure;
-use crate::generated::insertion;
 use crate::output::Output;
 
 const CONSEQUENCE: &str = "The probes and tries of waiting requests could eject a host just as it comes back, so \
@@ -23,7 +23,7 @@ pub fn is_wait_harmful(args: &Args, config: &Config, output: &Output) -> Result<
 
     let file = File::read(bootstrap)?;
     let ejections = find_total_ejections(&file, &args.listener, config)
-        .map_err(|error| insertion::failure(error, &file.name))?;
+        .map_err(|error| insertion_error(error, &file.name))?;
 
     for ejection in &ejections {
         output.warn(&format!("{}: {ejection}. {CONSEQUENCE}", file.name));

@@ -9,7 +9,6 @@ mod envoy;
 mod namespace;
 mod output_file;
 mod recipe;
-mod store_report;
 
 use std::num::IntErrorKind;
 use std::path::{Path, PathBuf};
@@ -19,6 +18,7 @@ use envoy_templates::defaults::{RATE, RECORD_TTL, Size};
 use envoy_templates::starter::{Memory, Preamble, RunSetting};
 use envoy_yaml as manifest;
 use idempotency::config::{Config, ConfigErrors, MissingKey};
+use idempotency_protect::commands::init::StoreReport;
 use idempotency_settings::{
     Client, ConfigFile, EnvoySection, Given, Handling, ProxyOptions, RunSection, Settings,
     StoreArgs, for_envoy, parse_duration,
@@ -30,7 +30,6 @@ use self::acceptance::AcceptanceArgs;
 use self::draft::Draft;
 use self::namespace::NamespaceArgs;
 use self::recipe::Rules;
-use self::store_report::StoreReport;
 use crate::config_file::NAME;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -186,7 +185,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let file = parse(&name, &yaml)?;
     let config = load(&file, output)?;
     let report = StoreReport::ask(&file, &config);
-    args.namespace.check(report.shared_store, output)?;
+    args.namespace
+        .check(report.shared_store.map_err(Failure::from), output)?;
     acceptance::check(&file, &config, report.risks)?;
     output.warn_of(idempotency_check::rule_warnings(&config));
 

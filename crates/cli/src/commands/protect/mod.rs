@@ -1,28 +1,22 @@
 //! `idempotency protect`: adds the filter to the user's own Envoy, as the section `envoy` says.
 
-mod deployed;
-mod noted;
-mod probe;
-mod reload;
 mod report;
 mod steps;
 
 use std::path::PathBuf;
 
 use envoy_admin::drain::check_filter_is_visible;
+use idempotency_protect::admin::admin_url;
+use idempotency_protect::commands::Inputs;
+use idempotency_protect::commands::protect::protect;
+use idempotency_protect::running::Reload;
 use idempotency_settings::ConfigFile;
+use serde_json::json;
 
-use self::deployed::Deployed;
-use self::noted::compare_with_note;
-use self::probe::Probe;
-use self::reload::Reload;
 use self::report::Report;
-use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::protection::Inputs;
-use crate::protection::comparison::{check_unnamed_store, compare};
-use crate::running::envoy::admin_url;
+use crate::{MODULE, config_file};
 
 /// Add the filter to your own Envoy.
 ///
@@ -43,6 +37,9 @@ use crate::running::envoy::admin_url;
 /// It also writes nothing if it finds a new risk that only you can judge, such as a filter in front
 /// that may change the path, or a store that can lose records. The message says how to remove the
 /// risk, and how to accept it.
+///
+/// Settings with the section `run` need no files. For those, this command hands your edit to the
+/// running `idempotency run`, with the changes that --allow accepts.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency protect\n\n\
     Exit code 0: the files were written, even if the change still needs a restart; 1: the change is unsafe for retries of earlier requests, or you must \
@@ -50,7 +47,7 @@ use crate::running::envoy::admin_url;
     used, or the result of the reload is unknown; 4: your Envoy's file can't be protected, for example because a \
     request could run twice.")]
 pub struct Args {
-    /// The file with the filter's settings. It needs the section `envoy` [default:
+    /// The file with the filter's settings. It needs the section `envoy` or `run` [default:
     /// idempotency.yaml].
     file: Option<PathBuf>,
     /// Accept a warning or an unsafe change, for this run only. CODE is the code that its message
@@ -72,71 +69,49 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         None => config_file::find("FILE", output)?,
     };
     let settings = ConfigFile::read(&path, None)?;
-    let inputs = Inputs::read(&path, &settings, &args.allow)?;
-    let Inputs {
-        section,
-        completed,
-        files,
-        ..
-    } = &inputs;
+    if settings.envoy.is_none()
+        && !args.offline
+        && let Some(reload) = Reload::apply_settings(&settings.file, &args.allow)
+    {
+        return report_reload(&reload, output);
+    }
+
+    let mut inputs = Inputs::read(&settings, &args.allow, MODULE)?;
     output.warn_of(&inputs.password_warning);
-
-    let (inserted, mut text) = inputs.generate(inputs.known.of_store.clone())?;
-    let new_output = files.new_output(&text);
-    let new_admin = inserted.admin_address.as_ref();
-    let deployed = Deployed::find(section, files, &new_output, new_admin, args.offline);
-    let mut comparison = compare(files, &text, deployed.protected_envoy(), &args.allow)?;
-    deployed.check_store_service(&completed.config, &mut comparison, &args.allow);
-
-    let mut probe = Probe::new(section, &settings.plugin)?;
-    // A change that is refused anyway needs no server.
-    if !comparison.has_error() {
-        if !args.offline {
-            probe.ask(&completed.config)?;
-            compare_with_note(&mut comparison, section, completed, files, &args.allow);
-        }
-
-        if let Some(last) = files.last.as_ref().filter(|last| last.hides_store()) {
-            let was_served = (!args.offline).then(|| probe.was_served(&completed.config));
-            let was_served = was_served.transpose()?;
-            check_unnamed_store(&mut comparison, &last.file.name, was_served, &args.allow);
-        }
-    }
-
-    let store_findings =
-        inputs.demand_acceptance(&mut comparison, &inserted, probe.findings.clone());
-
-    let mut reload = None;
-    if !comparison.has_error() {
-        let codes = Some(probe.codes());
-        if !args.offline && codes != inputs.known.of_store {
-            (_, text) = inputs.generate(codes)?;
-        }
-
-        files.write(&text)?;
-        if !args.offline {
-            reload = Reload::apply(files, &text);
-        }
-    }
+    let protection = protect(&mut inputs, args.offline)?;
 
     // Without an admin interface that it can reach, `run` warns and starts.
-    let refusal_of_run = new_admin
-        .and_then(|address| admin_url(address, &section.folder))
-        .and_then(|_| check_filter_is_visible(&new_output).err());
+    let refusal_of_run = protection
+        .next
+        .admin_address()
+        .and_then(|address| admin_url(address, &inputs.section.folder))
+        .and_then(|_| check_filter_is_visible(&protection.next.file).err());
 
     let report = Report {
-        section,
-        config: &completed.config,
-        files,
-        inserted: &inserted,
-        deployed: &deployed,
-        comparison: &comparison,
-        probe: &probe,
-        store_findings: &store_findings,
-        refusal_of_run,
-        reload: reload.as_ref(),
+        inputs: &inputs,
+        protection: &protection,
+        refusal_of_run: refusal_of_run.map(|error| error.message),
         has_all_changes: args.all_changes,
         is_offline: args.offline,
     };
     Ok(report.print(output))
+}
+
+/// Prints what a `run` with the built-in bootstrap has made of the settings.
+fn report_reload(reload: &Reload, output: &Output) -> Result<Exit, Failure> {
+    let summary = reload.describe()?;
+
+    if output.json {
+        let warnings = reload.warnings().iter();
+        let warnings = warnings.map(|message| json!({ "line": null, "message": message }));
+        output.print_json(&json!({
+            "reload": reload.name(),
+            "reload_reason": reload.reason(),
+            "warnings": Vec::from_iter(warnings),
+        }));
+    } else {
+        output.warn_of(reload.warnings());
+        output.print(&format!("{summary}\n"));
+    }
+    Ok(Exit::Ok)
 }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use idempotency_protect::folder::files::Files;
+use idempotency_protect::running::Deployed;
 use idempotency_settings::{EnvoySection, SERVICE_TOKEN, Store, StoreSettings};
 
-use super::deployed::Deployed;
 use crate::config_file;
-use crate::protection::files::Files;
 
 const HOW_TO_RESTART: &str = "  under systemd: systemctl restart envoy-idempotency-run\n  \
     under Compose: docker compose restart envoy, with the name of Envoy's service. `up -d` restarts nothing";
@@ -89,7 +89,7 @@ impl Steps<'_> {
     }
 
     fn last_store(&self) -> Option<&StoreSettings> {
-        self.files.last.as_ref()?.store.as_ref()
+        self.files.last.as_ref()?.store()
     }
 
     pub fn share_token(&self) -> Option<String> {
@@ -136,7 +136,7 @@ impl Steps<'_> {
             return None;
         }
 
-        let running = self.deployed.envoy.as_ref().ok();
+        let running = self.deployed.envoy();
         let admin_url = running
             .map(|envoy| &envoy.address)
             .or(self.deployed.admin_url.as_ref());

@@ -1,20 +1,21 @@
 //! `idempotency run`: the arguments of the runner, and what it prints.
 
-mod default_store;
 mod hint;
 mod notes;
 mod own_envoy;
-mod own_note;
+mod own_printer;
 mod printer;
 mod report;
 
 use std::path::{Path, PathBuf};
 
+use clap::builder::PossibleValuesParser;
 use envoy_templates::defaults::{RATE, RECORD_TTL, Size};
 use envoy_templates::starter::{Memory, Preamble};
 use envoy_yaml::File;
 use idempotency_check::{Code, check_filled_in};
-use idempotency_run::{ALLOWABLE, Event, Options, Reporter as _};
+use idempotency_run::built_in::{self, Options, default_store};
+use idempotency_run::{Event, Reporter as _};
 use idempotency_settings::{
     Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
 };
@@ -22,11 +23,11 @@ use idempotency_transport::file::is_mount_point;
 
 use self::own_envoy::OwnEnvoyArgs;
 use self::report::TerminalReporter;
+use crate::MODULE;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::rule_args::RuleArgs;
-use crate::wasm;
 
 /// The options that make the rules, in place of a file.
 const RULE_OPTIONS: [&str; 7] = [
@@ -52,6 +53,9 @@ const RULE_OPTIONS: [&str; 7] = [
 /// If you pass neither --scope nor --config, the command uses the idempotency.yaml that `init`
 /// wrote into the current folder. An option on the command line overrides the same option under
 /// `run` in that file. It doesn't override the file's rules.
+///
+/// A change that lets retries run again doesn't go live until you accept it. Until then, a running
+/// Envoy keeps its settings, and a start takes those that were enforced last.
 ///
 /// If that file has the section `envoy`, the command starts your own Envoy with the file that
 /// `protect` wrote last, and also the store service if the store needs one. It drains Envoy at
@@ -79,10 +83,10 @@ pub struct Args {
     config: Option<PathBuf>,
     /// Accept this finding, and the risk that it describes. May be repeated.
     ///
-    /// Pass changed-scope only once, because the store notes the new scope. The other findings
-    /// need the option at every start. With scope-forgeable, every peer may send the scope's header,
+    /// Pass the code of a change, such as changed-scope, only once, because the store notes it. The
+    /// other findings need the option at every start. With scope-forgeable, every peer may send the scope's header,
     /// and not only those in --trusted-proxy.
-    #[arg(long, value_name = "CODE", value_parser = ALLOWABLE.map(Code::name))]
+    #[arg(long, value_name = "CODE", value_parser = PossibleValuesParser::new(built_in::allowable().map(Code::name)))]
     allow: Vec<String>,
     #[command(flatten)]
     store: StoreArgs,
@@ -103,7 +107,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let reporter = TerminalReporter::new(output.clone());
     let result = settings
         .and_then(|settings| options(args, settings, &reporter))
-        .and_then(|options| Ok(idempotency_run::run(&options, &reporter)?));
+        .and_then(|(options, file)| Ok(built_in::run(options, &file, MODULE, &reporter)?));
     let exit = match result {
         Ok(()) => Exit::Ok,
         Err(failure) => reporter.print_failure(&failure),
@@ -118,7 +122,7 @@ fn options(
     args: &Args,
     settings: Option<File>,
     reporter: &TerminalReporter,
-) -> Result<Options, Failure> {
+) -> Result<(Options, File), Failure> {
     args.own_envoy.refuse_any()?;
     let mut given = Given {
         proxy: args.proxy.clone(),
@@ -151,14 +155,14 @@ fn options(
     if let Some(warning) = config_path.as_deref().and_then(mount_warning) {
         reporter.event(Event::Warning(&warning));
     }
-    Ok(Options {
+    let options = Options {
         settings,
         proxy,
-        config: file.file,
-        config_path,
+        path: config_path,
         allow: args.allow.clone(),
-        module: wasm::MODULE,
-    })
+        store_findings: Vec::new(),
+    };
+    Ok((options, file.file))
 }
 
 /// Reads the configuration file. `None` if `--scope` and the other options take its place.

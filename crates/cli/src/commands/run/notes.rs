@@ -1,10 +1,12 @@
 //! What the start lines say about the store and the rules.
 
 use idempotency::config::{Config, OnAbandoned, OnFailure, StoreConfig};
-use idempotency_run::{Database, Started, store_findings};
+use idempotency_protect::store::capacity::{self, Server};
+use idempotency_protect::store::findings;
+use idempotency_run::Database;
+use idempotency_run::Started;
 use idempotency_sql_store::{Location, NEW_STORE_RISK};
 
-use crate::capacity::{self, Server};
 use crate::output::WARNING_LABEL;
 
 /// Returns the store's name for the JSON output, and the line that says where the records are.
@@ -61,7 +63,7 @@ fn size(bytes: u64) -> String {
 pub fn risks(started: &Started<'_>) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(redis) = started.redis {
-        let replica = redis.primaries.has_replica.then(store_findings::replica);
+        let replica = redis.primaries.has_replica.then(findings::replica);
         for finding in redis.primaries.findings.iter().chain(&replica) {
             lines.push(format!("{WARNING_LABEL} {}", finding.describe()));
         }

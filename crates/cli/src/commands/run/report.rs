@@ -9,7 +9,7 @@ use anstyle::Style;
 use envoy_templates::address::Address;
 use idempotency_console::reachable;
 use idempotency_records::audit::WriteAudit;
-use idempotency_run::{Contact, Error, Event, Reporter, Request, Started, Work};
+use idempotency_run::{Contact, Event, Reporter, Request, Started, Work};
 use serde_json::{Value, json};
 
 use super::hint;
@@ -84,9 +84,9 @@ impl Reporter for TerminalReporter {
                     &format!("{GOOD}the store works again{GOOD:#}"),
                 );
             }
-            Event::Reloaded { file } => self.print_reloaded(file),
+            Event::Reloaded { file, .. } | Event::Unchanged { file } => self.print_reloaded(file),
             Event::NotReloaded(error) => self.print_not_reloaded(error),
-            Event::Warning(message) => self.print_warning(message),
+            Event::Warning(message) | Event::Note(message) => self.print_warning(message),
             Event::Warnings { each, grouped } => {
                 for message in if self.is_json { each } else { grouped } {
                     self.print_warning(message);
@@ -122,6 +122,8 @@ impl Reporter for TerminalReporter {
                 }
             }
             Event::Stopped => self.print_stopped(),
+            // The narration has `Started` and `Waiting` in their place.
+            Event::Starting { .. } | Event::Ready(_) | Event::Awaiting { .. } => {}
         }
     }
 
@@ -306,11 +308,12 @@ impl TerminalReporter {
         );
     }
 
-    fn print_not_reloaded(&self, error: &Error) {
-        let text = error_line(format_args!(
-            "{error}\nthe previous configuration stays in use"
-        ));
-        self.print_problem("reload_failed", json!({ "error": error.message }), &text);
+    fn print_not_reloaded(&self, error: &str) {
+        self.print_problem(
+            "reload_failed",
+            json!({ "error": error }),
+            &error_line(error),
+        );
     }
 
     fn print_stopping(&self) {

@@ -1,10 +1,11 @@
 //! `serve-store --check`: whether the store can lose records, for the chart's first install.
 
 use idempotency_check::{Code, Finding};
+use idempotency_protect::Accepted;
+use idempotency_protect::store::risks;
 use idempotency_settings::{Client, Given, Settings, Store};
 
 use super::Args;
-use crate::acceptance::{Acceptance, ask_store};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -20,7 +21,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
 
     // A user may install the store together with the chart.
-    let Some(mut findings) = ask_store(&store, true) else {
+    let Some(mut findings) = risks(&store, true) else {
         output.warn("the store can't be asked, so nothing was checked");
         return Ok(Exit::Ok);
     };
@@ -34,7 +35,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         }
     }
 
-    let refused = Acceptance::new(&args.allow, &[]).missing_for(findings);
+    let refused = Accepted::new(&args.allow, &[]).missing_for(findings);
     if refused.is_empty() {
         return Ok(Exit::Ok);
     }

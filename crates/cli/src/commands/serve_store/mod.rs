@@ -1,32 +1,25 @@
 //! `idempotency serve-store`: the arguments, the log and the signals of the store service.
 
 mod check;
-mod target;
 
-use std::io::{self, Write as _};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use idempotency_redis_client::Redis;
-use idempotency_run::store_marker;
-use idempotency_settings::{
-    self as resolved, Database, SERVICE_TOKEN as TOKEN, StoreArgs, parse_duration,
-};
-use idempotency_sql_store::{NEW_STORE_RISK, Purpose};
-use idempotency_store_service::{Limits, Settings, Store, Token, block_on, serve};
-use log::{LevelFilter, Log, Metadata, Record};
-use rustix::process::{Resource, getrlimit, setrlimit};
+use envoy_yaml::File;
+use idempotency_protect::folder::LastOutput;
+use idempotency_run::raise_open_file_limit;
+use idempotency_run::store::{Flags, Target, open};
+use idempotency_settings::{ConfigFile, StoreArgs, parse_duration};
+use idempotency_store_service::{Settings, block_on, serve};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::target::{Flags, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::running::store_service::store_digest;
-
-const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
+use crate::{config_file, service_log};
 
 /// Run the store service, which connects filters to PostgreSQL or Redis.
 ///
@@ -91,28 +84,22 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return check::run(args, output);
     }
 
-    let flags = Flags {
-        config: args.config.as_deref(),
-        listen: args.listen,
-        key_prefix: args.key_prefix.as_deref(),
-        store: &args.store,
-    };
-    let target = Target::find(flags, output)?;
+    let target = find_target(args, output)?;
     let listen = target.listen;
     let settings = Settings {
-        key_prefix: target.key_prefix.clone(),
-        store_digest: store_digest(&target.settings.store),
-        tokens: args.tokens(&target)?,
         drain_time: args.drain_time,
         max_connection_age: args.max_connection_age,
-        limits: Limits::default(),
+        ..target.service_settings(args.no_token)?
     };
+    output.warn_of(&target.settings.warnings);
 
-    if log::set_logger(&StandardError).is_ok() {
-        log::set_max_level(LevelFilter::Info);
-    }
+    service_log::start();
     raise_open_file_limit();
-    let store = args.open(target.settings, target.folder.as_deref(), output)?;
+    let (store, database) = open(
+        &target.settings.store,
+        args.min_replicas,
+        target.folder.as_deref(),
+    )?;
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -137,104 +124,47 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     })?;
 
     block_on(&runtime, service);
+    // Its tasks keep a database open.
+    drop((runtime, database));
     Ok(Exit::Ok)
 }
 
-/// Raises the limit of open files to the hard limit. The usual 1,024 are fewer than the connections
-/// that the service allows.
-fn raise_open_file_limit() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    let _ = setrlimit(Resource::Nofile, limit);
+/// Looks for a file only if the command line is not complete without one.
+fn find_target(args: &Args, output: &Output) -> Result<Target, Failure> {
+    let flags = Flags {
+        listen: args.listen,
+        key_prefix: args.key_prefix.as_deref(),
+        store: &args.store,
+    };
+
+    let last = match (&args.config, args.listen) {
+        (Some(path), _) => read_named(path, output)?,
+        (None, None) => config_file::last_output("--listen ADDRESS", output)?,
+        (None, Some(_)) if !args.store.is_named() && config_file::is_for_protect() => {
+            config_file::last_output("--store", output)?
+        }
+        (None, Some(listen)) => return Ok(Target::from_flags(flags, listen)?),
+    };
+    Ok(Target::from_output(flags, &last)?)
 }
 
-impl Args {
-    /// Opens the Redis or the database that the settings name, and logs a database's risks.
-    fn open(
-        &self,
-        settings: resolved::Settings,
-        folder: Option<&Path>,
-        output: &Output,
-    ) -> Result<Store, Failure> {
-        output.warn_of(&settings.warnings);
-
-        let Database {
-            location,
-            size_limit,
-            ..
-        } = match settings.store {
-            resolved::Store::Redis(redis) => {
-                return Redis::start(redis.access()?, self.min_replicas)
-                    .map(Store::Redis)
-                    .map_err(|error| Failure::usage(error.to_string()));
-            }
-            resolved::Store::Database(database) => database,
-            resolved::Store::Unnamed => {
-                return Err(Failure::usage(
-                    "--store or --redis is required: give the URL of PostgreSQL or Redis",
-                ));
-            }
-        };
-
-        if self.min_replicas > 0 {
-            return Err(Failure::usage(
-                "--min-replicas: only for Redis; PostgreSQL has synchronous_standby_names",
-            ));
-        }
-
-        let marker = folder.map(|folder| store_marker(&location, Some(folder)));
-        let opened = location
-            .serve_marked(Purpose::Service, size_limit, marker.unwrap_or_default())
-            .map_err(idempotency_run::Error::from)?;
-        if opened.is_new {
-            log::info!("records are in {location}, in a new table. {NEW_STORE_RISK}");
-        } else if !opened.is_lost {
-            log::info!("records are in {location}");
-        }
-        for risk in &opened.risks {
-            log::warn!("the database: {risk}");
-        }
-        Ok(Store::Database(opened.engine))
+/// Reads the file of `--config`: the settings with the section `envoy`, or the output itself.
+fn read_named(path: &Path, output: &Output) -> Result<LastOutput, Failure> {
+    let file = File::read(path)?;
+    if let Some(last) = LastOutput::read_for(&file)? {
+        output.warn_of(last.warning());
+        return Ok(last);
     }
 
-    /// Collects the accepted tokens. Fails if there is none for an address that other machines
-    /// reach, unless `--no-token` is given.
-    fn tokens(&self, target: &Target) -> Result<Vec<Token>, Failure> {
-        let from_file = target.token.as_ref().filter(|_| !self.no_token);
-        let mut tokens = Vec::from_iter(from_file.and_then(|token| Token::parse(token.as_bytes())));
-        for name in [TOKEN, SECOND_TOKEN] {
-            let Some(text) = std::env::var_os(name).filter(|text| !text.is_empty()) else {
-                continue;
-            };
-            if self.no_token {
-                return Err(Failure::usage(format!(
-                    "--no-token: {name} is set; leave out one of the two"
-                )));
-            }
-            let Some(token) = Token::parse(text.as_encoded_bytes()) else {
-                return Err(Failure::usage(format!(
-                    "{name}: expected visible ASCII characters, without a space or a final newline"
-                )));
-            };
-            tokens.push(token);
-        }
-
-        if tokens.is_empty() && !self.no_token && !target.listen.ip().to_canonical().is_loopback() {
-            return Err(Failure::usage(format!(
-                "--listen {} is no loopback address: set {TOKEN}, or give --no-token if a mesh's mTLS and policy protect it",
-                target.listen
-            )));
-        }
-        if let Some(output) = &target.tokenless_output
-            && !tokens.is_empty()
-        {
-            return Err(Failure::usage(format!(
-                "{TOKEN} is set, but the Envoy of {output} sends no token, so each covered request would get 503: unset it, or add \
-                 `service: {{ token_env: {TOKEN} }}` under store.redis, and run `idempotency protect`"
-            )));
-        }
-        Ok(tokens)
+    let file = ConfigFile::parse(file, None)?;
+    if file.plugin.is_bare {
+        return Err(Failure::usage(format!(
+            "--config: {} has no section `envoy`: give --listen and --store in its place, and --key-prefix if the \
+             file has a key_prefix",
+            path.display()
+        )));
     }
+    Ok(LastOutput::from_file(file)?)
 }
 
 /// Opens the address of a flag, and prints it.
@@ -253,27 +183,4 @@ async fn bind_and_announce(
         output.print(&format!("{flag} {address}\n"));
     }
     Ok(listener)
-}
-
-struct StandardError;
-
-impl Log for StandardError {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // Libraries may log what they were sent.
-        metadata.target().starts_with("idempotency")
-    }
-
-    fn log(&self, record: &Record<'_>) {
-        if self.enabled(record.metadata()) {
-            let time = jiff::Timestamp::now();
-            let _ = writeln!(
-                io::stderr().lock(),
-                "{time:.3} {} {}",
-                record.level(),
-                record.args()
-            );
-        }
-    }
-
-    fn flush(&self) {}
 }

@@ -2,7 +2,7 @@
 
 use envoy_admin::shadow::{Capacity, Projection};
 
-use crate::capacity::format_rate;
+use idempotency_protect::store::capacity::format_rate;
 
 const UNKNOWN: &str = "  room in the store: not checked, so the verdict doesn't say whether the store is \
     large enough. The metrics show no quota or size of the store, or no traffic yet. If the proxy has only \

@@ -4,10 +4,10 @@
 use envoy_yaml::{Filter, Manifest};
 use idempotency::config::Config;
 use idempotency_check::change::{Deployment, Version, has_other_store};
+use idempotency_protect::folder::LastOutput;
+use idempotency_protect::running::envoy::RunningEnvoy;
 
 use crate::exit::Failure;
-use crate::last_output::LastOutput;
-use crate::running::envoy::RunningEnvoy;
 
 /// Says how the running Envoy differs from the last output. `None` if it has the same store and
 /// scopes.

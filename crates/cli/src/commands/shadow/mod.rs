@@ -6,13 +6,13 @@ mod environment;
 use std::time::Duration;
 
 use envoy_admin::shadow::{Accepted, Report, Source, Verdict};
+use idempotency_protect::running::envoy::RunningEnvoy;
 use idempotency_records::time::span;
 use serde_json::json;
 
+use crate::config_file;
 use crate::exit::{Exit, Failure};
-use crate::last_output::LastOutput;
 use crate::output::{ERROR, GOOD, Output, STRONG};
-use crate::running::envoy::RunningEnvoy;
 
 /// It is no condition of a pass, because the metrics don't show whether the service has restarted.
 const RESTART_ADVICE: &str = "A restart of your service can block payments, so try one if there was none \
@@ -94,7 +94,7 @@ fn judge(proxies: &[String], args: &Args) -> Result<Vec<Report>, Failure> {
 
 /// Judges the Envoy at the admin address of the last output, unless it runs with other settings.
 fn judge_envoy_of_folder(args: &Args, output: &Output) -> Result<Vec<Report>, Failure> {
-    let last = LastOutput::in_this_folder("URL", output)?;
+    let last = config_file::last_output("URL", output)?;
     let address = last.admin()?;
     let mut reports = judge(std::slice::from_ref(&address), args)?;
 

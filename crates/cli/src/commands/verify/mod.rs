@@ -6,17 +6,16 @@ mod text;
 use std::path::Path;
 
 use envoy_yaml::{File, Loaded};
+use idempotency_protect::folder::LastOutput;
 use idempotency_settings::{ConfigFile, Settings, StoreArgs};
 use idempotency_verify::{Progress, Verification, VerificationReport};
 
+pub use self::args::Args;
 use crate::config_file;
 use crate::confirm::confirm;
 use crate::exit::{Exit, Failure};
-use crate::last_output::LastOutput;
 use crate::output::Output;
 use crate::progress;
-
-pub use self::args::Args;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let loaded = find_config(args, output)?
@@ -63,7 +62,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 fn find_config(args: &Args, output: &Output) -> Result<Option<ConfigFile>, Failure> {
     let Some(path) = &args.config else {
         if config_file::is_for_protect() {
-            return Ok(Some(LastOutput::in_this_folder("--config", output)?.file));
+            return Ok(Some(config_file::last_output("--config", output)?.file));
         }
         if args.filter.is_some() || args.rule.is_some() {
             return Err(Failure::usage("--filter and --rule need --config FILE"));

@@ -33,9 +33,7 @@ impl Terminal {
     /// Begins to run these lines. A single command replaces the shell.
     pub fn open(lines: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let systemctl = folder.path().join("systemctl");
-        fs::write(&systemctl, SYSTEMCTL).unwrap();
-        fs::set_permissions(&systemctl, Permissions::from_mode(0o755)).unwrap();
+        testkit::files::write_program(&folder.path().join("systemctl"), SYSTEMCTL);
         symlink(project(SCRIPT), folder.path().join("restart-service")).unwrap();
 
         let path = format!(

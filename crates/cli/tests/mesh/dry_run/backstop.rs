@@ -78,7 +78,7 @@ fn a_complete_backstop_gets_no_advice(server: &ApiServer) {
     }
     let chart = server.render(TARGET, &complete).unwrap();
     output(
-        Command::new(Cli::path()).args(["validate", "--strict", "-"]),
+        testkit::cli::command(&[]).args(["validate", "--strict", "-"]),
         &chart,
     )
     .unwrap();

@@ -53,7 +53,7 @@ fn cases(target: &str) -> Vec<(String, Option<(&'static str, &'static str)>)> {
 pub fn validate(manifests: &str, allowed: &[&str]) -> (bool, String) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, manifests).unwrap();
-    let ended = Command::new(Cli::path())
+    let ended = testkit::cli::command(&[])
         .args(["validate", "--strict"])
         .args(allowed.iter().map(|finding| format!("--allow={finding}")))
         .arg(file.path())
@@ -201,7 +201,7 @@ fn the_record_commands_take_the_stores_credentials_from_the_file_in_its_pods() {
             .unwrap()["spec"]["template"];
         let address = &pod["spec"]["containers"][0]["env"][0];
 
-        let mut list = Command::new(Cli::path());
+        let mut list = testkit::cli::command(&[]);
         list.args(["list", "--config", "-"])
             .env_clear()
             .env("REDIS_PASSWORD", "unused");

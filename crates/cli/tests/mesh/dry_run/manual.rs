@@ -37,7 +37,7 @@ fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
         "/hooks/stripe",
         "-",
     ];
-    let file = output(Command::new(Cli::path()).args(arguments), "").unwrap();
+    let file = output(testkit::cli::command(&[]).args(arguments), "").unwrap();
     let recipe = parse_yaml(&file)["rules"][0].take();
     assert_eq!(recipe["on_abandoned"], "takeover");
 
@@ -98,7 +98,7 @@ fn the_dry_run_of_the_gitops_pipeline_accepts_resources_that_kubectl_has_applied
 /// The check that a pipeline runs on the rendered chart before it applies that.
 fn validate(chart: &str) -> Result<String, String> {
     output(
-        Command::new(Cli::path()).args(["validate", "--strict", "-"]),
+        testkit::cli::command(&[]).args(["validate", "--strict", "-"]),
         chart,
     )
 }

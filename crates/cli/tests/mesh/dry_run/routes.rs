@@ -266,7 +266,7 @@ fn validate_accepts_the_chart_with_several_tables_a_log_and_traces() {
 
         let chart = render(case.target, &case.values_with("detachedLog", json!(true))).unwrap();
         output(
-            Command::new(Cli::path()).args(["validate", "--strict", "-"]),
+            testkit::cli::command(&[]).args(["validate", "--strict", "-"]),
             &chart,
         )
         .unwrap();

@@ -134,7 +134,7 @@ fn container(server: &ApiServer, values: &Value) -> Value {
 
 /// Each variable from a Secret gets `PASSWORD`.
 fn run(container: &Value) -> Result<String, String> {
-    let mut command = Command::new(Cli::path());
+    let mut command = testkit::cli::command(&[]);
     command.env_clear();
 
     for argument in container["args"].as_array().unwrap() {

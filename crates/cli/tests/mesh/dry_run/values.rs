@@ -138,7 +138,7 @@ fn a_warning_fails_the_job_unless_it_is_allowed() {
 #[test]
 fn the_scope_takes_each_part_that_the_filter_knows() {
     let of_chart = read(format!("{CHART}/values.schema.json"));
-    let of_filter = output(Command::new(Cli::path()).arg("schema"), "").unwrap();
+    let of_filter = output(testkit::cli::command(&[]).arg("schema"), "").unwrap();
     assert_eq!(
         scope_parts(&of_chart, ""),
         scope_parts(&of_filter, "/properties/defaults")
@@ -512,7 +512,7 @@ pub fn validated(resources: &[Value]) -> Result<Value, String> {
     let filter = job["metadata"]["annotations"]["envoy-idempotency/filter"]
         .as_str()
         .unwrap();
-    output(Command::new(Cli::path()).args(arguments).arg("-"), filter)?;
+    output(testkit::cli::command(&[]).args(arguments).arg("-"), filter)?;
     Ok(serde_json::from_str(filter).unwrap())
 }
 

@@ -3,8 +3,7 @@
 mod private_copy;
 mod rules;
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs::{self};
 use std::time::Duration;
 
 use testkit::cli::command;
@@ -43,8 +42,7 @@ impl Shop {
 
     /// Starts `run` with a script in place of Envoy, which finds the real one in `$ENVOY`.
     async fn start_with_script(&self, script: &str) -> Process {
-        let envoy = self.folder.0.put("envoy", script);
-        fs::set_permissions(&envoy, Permissions::from_mode(0o755)).unwrap();
+        let envoy = self.folder.0.put_program("envoy", script);
 
         let mut command = self.command(&[]);
         command.env("ENVOY", binary()).env("ENVOY_PATH", envoy);

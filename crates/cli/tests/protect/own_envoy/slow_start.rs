@@ -1,8 +1,5 @@
 //! An Envoy that compiles the filter has opened its admin interface, but doesn't answer there.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
-
 use testkit::envoy::binary;
 use testkit::{Process, Redis, START_PATIENCE};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,8 +18,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 }
 
 fn spawn_with_held_envoy(shop: &Shop) -> Process {
-    let envoy = shop.folder.0.put("envoy", HELD_ENVOY);
-    fs::set_permissions(&envoy, Permissions::from_mode(0o755)).unwrap();
+    let envoy = shop.folder.0.put_program("envoy", HELD_ENVOY);
 
     let mut command = shop.command(&[]);
     command.env("ENVOY", binary()).env("ENVOY_PATH", envoy);

@@ -5,12 +5,11 @@ mod private;
 mod remake;
 
 use std::net::TcpListener;
-use std::os::unix::fs::PermissionsExt as _;
 
 use testkit::envoy::binary;
 use testkit::{Port, Redis, Request};
 
-use super::{Shop, child, payment, ready, stop};
+use super::{Shop, payment, ready, stop};
 
 const NO_REDIS: &str = "redis://127.0.0.1:1";
 
@@ -40,7 +39,7 @@ async fn it_starts_the_last_output_unchanged_with_the_users_envoy_and_arguments(
     let first = shop.pay("order-1").await;
     assert!(shop.pay("order-1").await.replays(&first));
     assert_eq!(shop.service.executions_of("order-1"), 1);
-    assert_eq!(child(&run, "serve-store"), None);
+    assert!(Port::is_free(shop.store_service.number()));
 
     let log = stop(run).await;
     assert!(log.contains(&format!("starting {}", envoy.display())));
@@ -104,7 +103,7 @@ async fn it_starts_no_store_service_that_envoy_finds_at_another_address() {
         .await;
     let run = shop.start(&[]).await;
 
-    assert_eq!(child(&run, "serve-store"), None);
+    assert!(Port::is_free(shop.store_service.number()));
     stop(run).await;
 }
 
@@ -117,10 +116,8 @@ async fn after_a_broken_edit_it_still_leaves_the_store_service_to_another_progra
     shop.folder
         .edit("idempotency.yaml", "mode: enforce", "mode: [");
 
-    let run = shop.start(&[]).await;
-
-    assert_eq!(child(&run, "serve-store"), None);
-    stop(run).await;
+    // With a store service of its own, it would end because that address is taken.
+    stop(shop.start(&[]).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,7 +155,7 @@ async fn wrong_options_get_a_clear_error() {
         ("--min-replicas=0 -- -l warn -h", "-h after --"),
         (
             "--min-replicas=0 --store-password-file=missing",
-            "store service has refused to start",
+            "the store service can't start",
         ),
         (
             "--scope=shared --upstream=http://127.0.0.1:1 --drain-timeout=1s",
@@ -178,8 +175,7 @@ async fn wrong_options_get_a_clear_error() {
 async fn an_installed_envoy_that_is_too_old_is_an_error() {
     let shop = Shop::on_redis(NO_REDIS).await;
     let script = "#!/bin/sh\necho 'envoy  version: 0/1.35.0/Clean/RELEASE/BoringSSL'\n";
-    let envoy = shop.folder.0.put("envoy", script);
-    std::fs::set_permissions(&envoy, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let envoy = shop.folder.0.put_program("envoy", script);
 
     let mut on_path = shop.command(&[]);
     on_path

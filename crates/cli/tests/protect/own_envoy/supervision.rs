@@ -4,10 +4,10 @@ use std::net::TcpListener;
 
 use testkit::{Port, Redis, Request, eventually};
 
-use super::{Shop, child, kill, stop, wait_for_output};
+use super::{Shop, child, kill, stop};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_store_service_keeps_the_store_of_the_running_envoy() {
+async fn the_store_service_keeps_the_store_of_the_running_envoy() {
     let redis = Redis::start().await;
     let empty = Redis::start().await;
     let shop = Shop::behind_store_service(&redis.blocking().url()).await;
@@ -20,35 +20,20 @@ async fn a_restarted_store_service_keeps_the_store_of_the_running_envoy() {
         .run("protect --allow changed-store")
         .expect(0, "isn't live yet");
 
-    let envoy = child(&run, "--config-path");
-    kill(child(&run, "serve-store").unwrap());
-    wait_for_output(&run, "the store service has ended").await;
-
     assert!(shop.pay("order-1").await.replays(&first));
     assert_eq!(shop.service.executions_of("order-1"), 1);
-    assert_eq!(child(&run, "--config-path"), envoy);
     stop(run).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_ends_if_another_program_takes_the_address_of_its_store_service() {
+async fn no_other_program_can_take_the_address_of_its_store_service() {
     let redis = Redis::start().await;
     let shop = Shop::behind_store_service(&redis.blocking().url()).await;
-    let mut run = shop.start(&["--min-replicas=0"]).await;
+    let run = shop.start(&["--min-replicas=0"]).await;
 
-    run.signal(libc::SIGSTOP);
-    kill(child(&run, "serve-store").unwrap());
-    let mut other_environment = None;
-    eventually("the address is free", async || {
-        other_environment = TcpListener::bind(shop.store_service.addr()).ok();
-        other_environment.is_some()
-    })
-    .await;
-    run.signal(libc::SIGCONT);
-
-    assert_eq!(run.exit_code().await, Some(2));
-    assert!(run.output().contains("envoy.store_service"));
-    assert!(Port::is_free(shop.ingress.number()));
+    assert!(TcpListener::bind(shop.store_service.addr()).is_err());
+    stop(run).await;
+    assert!(Port::is_free(shop.store_service.number()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,13 +41,12 @@ async fn it_ends_with_an_error_and_without_its_store_service_if_envoy_ends() {
     let redis = Redis::start().await;
     let shop = Shop::behind_store_service(&redis.blocking().url()).await;
     let mut run = shop.start(&["--min-replicas=0"]).await;
-    let store_service = child(&run, "serve-store").unwrap();
 
     kill(child(&run, "--config-path").unwrap());
 
     assert_eq!(run.exit_code().await, Some(1));
     assert!(run.output().contains("Envoy has ended by itself"));
-    assert!(!std::fs::exists(format!("/proc/{store_service}")).unwrap());
+    assert!(Port::is_free(shop.store_service.number()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

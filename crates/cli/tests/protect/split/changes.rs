@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use idempotency_run::split::{Change, PartKind, Split};
+use idempotency_protect::split::{Change, PartKind, Split};
 use serde_json::Value;
 use testkit::files::{project, read};
 use testkit::manifests::edit;
@@ -107,7 +107,7 @@ fn an_output_that_would_change_its_meaning_stays_in_one_piece() {
         (output.replacen("route_config:", "rds:", 1), "routes by xDS"),
         (with_user_agent.clone(), "add_user_agent"),
     ] {
-        let why = refusal(&output, &[]).unwrap_or_default();
+        let why = refusal(&output, &[]).unwrap().to_string();
         assert!(why.contains(reason), "{reason}: {why}");
     }
 
@@ -157,7 +157,7 @@ fn a_change_that_needs_a_restart_has_its_reason() {
         let Change::Restart(why) = running.change_to(&fresh_output(&folder)) else {
             panic!("{to} needs no restart");
         };
-        assert!(why.starts_with(reason), "{why}");
+        assert!(why.to_string().starts_with(reason), "{why}");
     }
 }
 
@@ -165,7 +165,7 @@ fn a_change_that_needs_a_restart_has_its_reason() {
 fn the_off_switch_hides_no_other_change_and_a_start_with_it_has_no_way_back() {
     let (folder, running) = started();
     let reason = |running: &Split| match running.change_to(&fresh_output(&folder)) {
-        Change::Restart(why) => why,
+        Change::Restart(why) => why.to_string(),
         Change::None | Change::Swap(_) => String::new(),
     };
     folder.edit(SETTINGS, "mode: enforce", "mode: 'off'");
@@ -197,7 +197,7 @@ fn a_route_of_high_priority_keeps_the_default_breaker() {
     let output = fresh_output(&folder);
 
     let change = running.change_to(&output);
-    assert!(matches!(change, Change::Restart(why) if why.contains("circuit breaker")));
+    assert!(matches!(change, Change::Restart(why) if why.to_string().contains("circuit breaker")));
     let restarted = Split::new(&output, Path::new(PRIVATE), &[]).unwrap();
     assert!(!restarted.bootstrap.contains("track_remaining"));
 }
@@ -211,7 +211,7 @@ fn less_coverage_needs_a_restart_only_together_with_other_routes() {
 
     folder.edit(ENVOY, "prefix: /search", "prefix: /find");
     let change = running.change_to(&fresh_output(&folder));
-    assert!(matches!(change, Change::Restart(why) if why.contains("cover less")));
+    assert!(matches!(change, Change::Restart(why) if why.to_string().contains("cover less")));
 }
 
 #[test]
@@ -264,7 +264,9 @@ fn earlier_routes_stay_behind_the_pause_routes_of_the_new_output() {
     // Envoy still has the removed cluster.
     folder.0.put(ENVOY, &SHOP.replace("3000", "3002"));
     let change = later.next.change_to(&fresh_output(&folder));
-    assert!(matches!(change, Change::Restart(why) if why == "the cluster shop has changed"));
+    assert!(
+        matches!(change, Change::Restart(why) if why.to_string() == "the cluster shop has changed")
+    );
 }
 
 #[test]
@@ -292,5 +294,7 @@ fn earlier_routes_are_found_when_the_virtual_hosts_change() {
     let two_hosts = split(&folder, Path::new(PRIVATE));
     folder.0.put(ENVOY, SHOP);
     let change = two_hosts.change_to(&fresh_output(&folder));
-    assert!(matches!(change, Change::Restart(why) if why.contains("virtual host till")));
+    assert!(
+        matches!(change, Change::Restart(why) if why.to_string().contains("virtual host till"))
+    );
 }

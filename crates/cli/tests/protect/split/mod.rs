@@ -5,7 +5,7 @@ mod on_envoy;
 
 use std::path::Path;
 
-use idempotency_run::split::{Change, Split, Swap};
+use idempotency_protect::split::{Change, Split, Swap};
 
 use super::Folder;
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use envoy_yaml::{File, NodeAtPath};
-use idempotency_run::split::{BOOTSTRAP, Part, Split};
+use idempotency_protect::split::{BOOTSTRAP, Part, Split};
 use serde_json::Value;
 use testkit::cli::command;
 use testkit::envoy::binary;

@@ -9,7 +9,7 @@ use testkit::scratch::Scratch;
 use testkit::{FakeService, Postgres, new_payment};
 
 fn guides_command() -> String {
-    let page = read("docs/deploy/run.md");
+    let page = read("docs/reference/run.md");
     let line = page.lines().find(|line| line.contains("&& mv new.yaml"));
 
     line.unwrap().replacen("idempotency", Cli::path(), 1)

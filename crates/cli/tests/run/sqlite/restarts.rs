@@ -295,11 +295,12 @@ async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it()
     assert!(!running.output().contains("needs a new Envoy"));
     stop(running).await;
 
-    // A restart with the edit warns again.
+    // A restart with the edit keeps the earlier namespace.
     let running = Running::start_in(scratch.path()).await;
     running
-        .wait_output("may have live records of an earlier configuration")
+        .wait_output("the settings that were enforced last")
         .await;
+    paid.assert_kept(&running, &service).await;
     stop(running).await;
 
     // With the edit undone, the record is found.

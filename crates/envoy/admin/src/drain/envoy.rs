@@ -73,9 +73,7 @@ pub enum Failed {
 impl Envoy {
     /// Checks that an Envoy answers at this address, and has started.
     pub fn connect(address: &Address) -> Result<Self, Error> {
-        let admin = Admin::at(address)
-            .map_err(Error::usage)?
-            .with_timeout(PATIENCE);
+        let admin = Admin::at(address)?.with_timeout(PATIENCE);
 
         let info: ServerInfo = get_json(&admin, Call::ServerInfo)
             .map_err(|failed| Error::unreachable(describe_first_failure(address, &failed)))?;

@@ -175,13 +175,11 @@ impl Drain {
 
     /// Fails the health check if that is safe, and returns whether it has. The error is only a
     /// warning, because the drain can go on.
-    pub fn tell_load_balancer(&self) -> Result<bool, String> {
+    pub fn tell_load_balancer(&self) -> Result<bool, Error> {
         if self.may_fail_health_check {
             self.envoy.fail_health_check().map_err(|failed| {
-                format!(
-                    "the request to make Envoy's health check fail didn't succeed ({failed}), so a load \
-                     balancer may keep sending traffic"
-                )
+                Error::unfinished(format!(                    "the request to make Envoy's health check fail didn't succeed ({failed}), so a load \
+                     balancer may keep sending traffic"))
             })?;
         }
 

@@ -12,23 +12,24 @@ use super::call::Call;
 use super::work::{CLAIMS, Missing, RELEASES, WRITES, filter_gauge};
 use crate::address::Address;
 use crate::client::Admin;
+use crate::error::Error;
 use crate::stats::Stats;
 
 /// Short, because payments keep arriving, and there is only a moment between two of them.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Fails if Envoy's `file` hides from every stop whether a payment runs.
-pub fn check_filter_is_visible(file: &File) -> Result<(), String> {
+pub fn check_filter_is_visible(file: &File) -> Result<(), Error> {
     let documents = Node::parse_all(&file.lossy_text()).unwrap_or_default();
     let Some(bootstrap) = documents.first().map(Bootstrap::from) else {
         return Ok(());
     };
     let refuse = |cause: &str, remedy: &str| {
-        Err(format!(
+        Err(Error::usage(format!(
             "{}: {cause}, so a stop can't tell whether a payment is running, and would cut it off\n  -> \
              {remedy} in your Envoy's file, and run `idempotency protect`",
             file.name
-        ))
+        )))
     };
 
     if bootstrap.allows_admin_path(&Call::Stats.path_and_query()) == Some(false) {
@@ -60,7 +61,7 @@ pub fn check_filter_is_visible(file: &File) -> Result<(), String> {
 
 /// Returns at the first moment at which the filter has no claim and no pending write. At the
 /// `deadline`, it fails if a result may be lost, with a clause that says why.
-pub fn wait_for_filter(address: &Address, deadline: Instant) -> Result<(), String> {
+pub fn wait_for_filter(address: &Address, deadline: Instant) -> Result<(), Error> {
     let admin = Admin::at(address)?;
 
     loop {
@@ -76,12 +77,13 @@ pub fn wait_for_filter(address: &Address, deadline: Instant) -> Result<(), Strin
     }
 }
 
-fn check_idle(stats: &Stats, harmless_writes: u64) -> Result<(), String> {
+fn check_idle(stats: &Stats, harmless_writes: u64) -> Result<(), Error> {
     for (gauge, allowed) in [(CLAIMS, 0), (WRITES, harmless_writes)] {
-        let count = filter_gauge(stats, gauge)
-            .map_err(|Missing(name)| format!("Envoy's statistics don't include {name}"))?;
+        let count = filter_gauge(stats, gauge).map_err(|Missing(name)| {
+            Error::unfinished(format!("Envoy's statistics don't include {name}"))
+        })?;
         if count > allowed {
-            return Err(format!("{gauge} is {count}"));
+            return Err(Error::unfinished(format!("{gauge} is {count}")));
         }
     }
     Ok(())

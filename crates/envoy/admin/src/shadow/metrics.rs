@@ -27,7 +27,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let samples = prometheus::samples(text);
         let mut metrics = Self::default();
         let mut names_of_evidence = BTreeSet::new();

@@ -50,19 +50,21 @@ impl Source {
         }
     }
 
-    pub fn read(&self) -> Result<Metrics, String> {
+    pub fn read(&self) -> Result<Metrics, Error> {
         match self {
             Self::StandardInput => {
-                let file = File::read(Path::new("-")).map_err(|error| error.0)?;
-                Metrics::parse(&file.text().map_err(|error| error.0)?)
+                let file =
+                    File::read(Path::new("-")).map_err(|error| Error::unreachable(error.0))?;
+                Metrics::parse(&file.text().map_err(|error| Error::unreachable(error.0))?)
+                    .map_err(Error::unreachable)
             }
             Self::Proxy(address) => {
                 let text = fetch(address).map_err(|cause| {
-                    format!(
+                    Error::unreachable(format!(
                         "{cause}. Check that the address is correct, and that the proxy is running"
-                    )
+                    ))
                 })?;
-                Metrics::parse(&text)
+                Metrics::parse(&text).map_err(Error::unreachable)
             }
         }
     }
@@ -81,7 +83,7 @@ impl fmt::Display for Source {
     }
 }
 
-fn fetch(address: &Address) -> Result<String, String> {
+fn fetch(address: &Address) -> Result<String, Error> {
     let admin = Admin::at(address)?.with_timeout(PATIENCE);
     let Address::Url(url) = address else {
         return admin.prometheus();

@@ -73,7 +73,7 @@ impl Report {
 
     fn new(
         proxy: String,
-        metrics: Result<Metrics, String>,
+        metrics: Result<Metrics, crate::Error>,
         capacities: &[Capacity],
         accepted: &Accepted,
     ) -> Self {
@@ -97,7 +97,7 @@ impl Report {
                 report.read_numbers(&metrics, capacities);
                 report.judge(&metrics, accepted);
             }
-            Err(error) => report.error = Some(error),
+            Err(error) => report.error = Some(error.message),
         }
         report
     }

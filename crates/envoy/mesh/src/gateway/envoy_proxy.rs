@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use envoy_model::envoy::KeptStats;
 use envoy_yaml::Node;
 use regex_syntax::escape;
 
 use super::gateways::ParametersRef;
 use crate::kubernetes::{Index, Location, Resource, ResourceKind, Scaling, parse_duration, view};
-use envoy_model::envoy::KeptStats;
 
 /// The types of filters in Envoy Gateway's own order.
 const DEFAULT_ORDER: &str = "custom_response health_check fault cors csrf header_mutation ext_authz api_key_auth basic_auth oauth2 jwt_authn \

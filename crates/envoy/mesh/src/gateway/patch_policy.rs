@@ -1,10 +1,10 @@
 //! An `EnvoyPatchPolicy` and its patches.
 
+use envoy_model::envoy::{GuardGap, patched_cluster_gap, patched_path_gap};
 use envoy_yaml::{Node, Span, operations};
 
 use super::policy::EnvoyExtensionPolicy;
 use crate::kubernetes::{Location, Resource, view};
-use envoy_model::envoy::{GuardGap, patched_cluster_gap, patched_path_gap};
 
 view!(EnvoyPatchPolicy(Resource) = "EnvoyPatchPolicy");
 

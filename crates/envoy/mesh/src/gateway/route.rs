@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use envoy_model::rewrite::Rewrite;
 use envoy_yaml::{Node, Span};
 
 use super::target::{Target, TargetRef};
 use crate::kubernetes::{Id, Index, Location, Resource, is_time_limit, parse_duration, view};
-use envoy_model::rewrite::Rewrite;
 
 view!(
     /// A route of either kind.

@@ -3,6 +3,8 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use envoy_model::envoy::{enabled_settings, find_all};
+use envoy_model::rewrite::Rewrite;
 use envoy_yaml::{Node, Span};
 
 use crate::gateway::is_path_only;
@@ -10,8 +12,6 @@ use crate::kubernetes::{
     ISTIO_GATEWAY, Id, Location, Resource, ResourceKind, Service, is_time_limit,
     may_be_same_namespace, parse_duration, view,
 };
-use envoy_model::envoy::{enabled_settings, find_all};
-use envoy_model::rewrite::Rewrite;
 
 view!(VirtualService(Resource) = "VirtualService");
 view!(DestinationRule(Resource) = "DestinationRule");

@@ -1,10 +1,10 @@
 //! The patches of an `EnvoyFilter`.
 
+use envoy_model::envoy::{GuardGap, RouteLevel, patched_cluster_gap};
 use envoy_yaml::{Node, Span};
 
 use super::patch_content::PatchContent;
 use crate::kubernetes::{Location, Resource};
-use envoy_model::envoy::{GuardGap, RouteLevel, patched_cluster_gap};
 
 const CONTEXT: &[&str] = &["match", "context"];
 const OPERATION: &[&str] = &["patch", "operation"];

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use envoy_model::envoy::find_all;
 use envoy_yaml::{Filter, Manifest, Node, NodeAtPath, Span};
 
 use super::labels::{Labels, is_store, parse_labels};
-use envoy_model::envoy::find_all;
 
 /// Istio's own `Gateway`, which only shares the name of its kind with that of the Gateway API.
 pub(crate) const ISTIO_GATEWAY: &str = "Gateway of networking.istio.io";

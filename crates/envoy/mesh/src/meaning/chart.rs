@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use envoy_model::envoy::{RATE_LIMITED, RETRY_HEADER_WORDS, SAFE_RETRIES, UNCOUNTED};
+use envoy_model::meaning::table::ApiMessage;
 use serde_json::{Value, json};
 
 use super::resources::is_lost;
@@ -10,8 +12,6 @@ use super::table::{
     LOST_TYPES,
 };
 use crate::kubernetes::ServicePort;
-use envoy_model::envoy::{RATE_LIMITED, RETRY_HEADER_WORDS, SAFE_RETRIES, UNCOUNTED};
-use envoy_model::meaning::table::ApiMessage;
 
 /// The content of the chart's `files/checks.json`.
 pub fn chart_lists() -> Value {

@@ -1,15 +1,15 @@
 //! Finds the settings of a mesh's resource that read more than the request itself, such as the
 //! client's address, or act behind every plugin. A detached request loses them.
 
+use envoy_model::envoy::{enabled_settings, find_all};
+use envoy_model::meaning::table::{Class, Source};
+use envoy_model::meaning::texts;
 use envoy_yaml::{Node, Span};
 
 use super::table::{CLAIMS, LOST_SETTINGS, LOST_TYPES};
 use crate::gateway::RouteRule;
 use crate::istio::VirtualRoute;
 use crate::kubernetes::Resource;
-use envoy_model::envoy::{enabled_settings, find_all};
-use envoy_model::meaning::table::{Class, Source};
-use envoy_model::meaning::texts;
 
 impl Resource<'_> {
     /// Its settings that read more than the request itself, or act behind every plugin.

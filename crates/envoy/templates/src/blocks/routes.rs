@@ -18,6 +18,8 @@ pub enum Routes {
     Anchored(VirtualHost),
     /// The execution listener refers to that anchor.
     Alias,
+    /// The text of a whole route table.
+    Table(String),
     /// The routes are added later, from the user's own file.
     Copied,
     /// The routes are in a [`RoutesFile`], which Envoy reads again when it is replaced.

@@ -11,6 +11,7 @@ use crate::blocks::{
     Service, Socket, Tls, Topology,
 };
 
+#[derive(Clone)]
 pub struct Redis {
     pub address: Address,
     pub is_cluster: bool,

@@ -12,6 +12,7 @@ use super::Trust;
 use crate::blocks::Scalar;
 use crate::scope::{caller_headers, has_authorization, has_subject};
 
+#[derive(Clone)]
 pub struct HiddenHeader {
     pub(super) name: Scalar,
     /// The format that gives its value. `None` if a format can't spell its name.

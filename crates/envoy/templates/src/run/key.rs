@@ -44,6 +44,11 @@ pub struct ForwardedKey {
     pub(super) compared: BTreeSet<String>,
 }
 
+/// Says why the key of a rule can't be passed on under another name.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct UnfitRule(String);
+
 impl ForwardedKey {
     /// Checks the new name of the header, and returns it in lower case.
     pub fn parse_name(text: &str) -> Result<String, &'static str> {
@@ -76,11 +81,11 @@ impl ForwardedKey {
 
     /// Works out the changes for these rules, or says why they can't be made. `name` comes from
     /// [`Self::parse_name`].
-    pub fn new(name: &str, config: &Config) -> Result<Self, String> {
+    pub fn new(name: &str, config: &Config) -> Result<Self, UnfitRule> {
         let mut removed = BTreeSet::from(RESENT_HEADERS.map(str::to_owned));
         let mut of_each_rule = BTreeSet::new();
         for rule in &config.rules {
-            check_rule(name, rule)?;
+            check_rule(name, rule).map_err(UnfitRule)?;
 
             // A header of `key.from` stays, because a webhook's signature may cover it.
             if rule.key_from.is_empty() {

@@ -21,7 +21,7 @@ use ipnet::IpNet;
 
 use super::Run;
 use super::headers::{header_names, is_plain_name};
-use super::routes::{self, EXECUTION, INGRESS, NO_HOST};
+use super::routes::NO_HOST;
 use crate::blocks::{Execution, HttpFilter, LogFormat, Routes, Scalar, Seconds, Socket};
 use crate::limits::{MAX_HEADERS, buffer_limit};
 use crate::scope_parts;
@@ -59,7 +59,8 @@ struct Ingress<'a> {
 struct Chain<'a> {
     run: &'a Run,
     peers: Peers<'a>,
-    routes: Routes,
+    filter: &'a str,
+    routes: &'a Routes,
 }
 
 /// The peers of one filter chain. `kept` names the forwarding headers that untrusted peers may
@@ -71,7 +72,7 @@ enum Peers<'a> {
 
 /// Builds the listener for clients, with one filter chain for the trusted peers, if there are any,
 /// and one for all others.
-pub fn ingress(run: &Run) -> impl Display {
+pub fn ingress<'a>(run: &'a Run, filter: &'a str, routes: &'a Routes) -> impl Display + use<'a> {
     let none_kept = Peers::Others {
         kept: BTreeSet::new(),
     };
@@ -91,7 +92,8 @@ pub fn ingress(run: &Run) -> impl Display {
         .map(|peers| Chain {
             run,
             peers,
-            routes: routes::from_file(INGRESS, &run.paths.routes),
+            filter,
+            routes,
         })
         .collect();
 
@@ -110,11 +112,11 @@ fn loopback_and<'a>(ranges: &[IpNet]) -> Peers<'a> {
 
 /// The listener for detached requests. It is always there, because a change of the configuration
 /// may add a detached rule.
-pub fn execution(run: &Run) -> Execution {
+pub fn execution(run: &Run, routes: Routes) -> Execution {
     Execution {
         idle_timeout: Seconds::Millis(run.idle_timeout),
         log_format: LogFormat::Json,
-        routes: routes::from_file(EXECUTION, &run.paths.execution_routes),
+        routes,
         has_retry_guard: false,
         // Calls reach the service over HTTP/2, where a 204 or 304 can go on after its head. On the
         // hop it has ended by then, so its reset would hit the connection's next request. A reload

@@ -1,16 +1,7 @@
-//! What `idempotency run` gives to Envoy. The runner fills in a [`Run`] at its start, and writes
-//! its texts to files.
+//! The built-in bootstrap, which `idempotency run --upstream` starts in place of a user's own.
 //!
-//! When each text is written:
-//!
-//! - [`Run::bootstrap`], with the listeners of `listener.rs` and the clusters of `clusters.rs`:
-//!   once
-//! - [`Run::certificate`]: once, with TLS for clients
-//! - [`Run::filter`], [`Run::routes`] and [`Run::execution_routes`]: at each change of the
-//!   configuration
-//!
-//! The filter and the routes are files of their own, so that a change replaces no listener: it
-//! closes no connection, and applies to the next request of each. The blocks that only `run` has
+//! The listeners and clusters depend only on the [`Run`], and the filter and the routes on its
+//! [`Rules`]. So a change of the rules replaces no listener. The blocks that only this bootstrap has
 //! are in `templates/run/`.
 
 mod clusters;
@@ -31,12 +22,12 @@ use idempotency::config::Config;
 pub use self::clusters::Redis;
 pub use self::hidden_headers::HiddenHeader;
 pub use self::jwt::{Jwt, Keys};
-pub use self::key::ForwardedKey;
+pub use self::key::{ForwardedKey, UnfitRule};
 pub use self::listener::{Trust, forwarded_names, has_peer_as_caller};
-use self::routes::{Limit, Requests, Route, RoutesFile};
+use self::routes::{Limit, Requests, Route, RouteTable};
 use crate::address::Address;
 use crate::blocks::{
-    Admin, Bootstrap, Endpoints, FilterFile, Node, PauseRoute, Plugin, Scalar, Seconds, Store, Vm,
+    Admin, Bootstrap, Endpoints, Node, PauseRoute, Plugin, Routes, Scalar, Seconds, Store, Vm,
     WasmFilter,
 };
 use crate::limits::route_timeout;
@@ -48,6 +39,7 @@ pub const REROUTE_SCRIPT: &str = "function envoy_on_request(handle) handle:clear
 pub const PLUGIN: &str = "idempotency";
 
 /// Everything that stays the same while Envoy runs.
+#[derive(Clone)]
 pub struct Run {
     /// The plugin configuration at the start.
     pub config: Config,
@@ -77,6 +69,20 @@ pub struct Run {
     pub paths: Paths,
 }
 
+/// What a reload can change.
+pub struct Rules<'a> {
+    /// The filter's settings, and what they say.
+    pub json: &'a str,
+    pub config: &'a Config,
+    pub hidden_headers: &'a [HiddenHeader],
+    /// How long the service may take to begin a response, and to end that of a detached request.
+    pub timeout: Duration,
+    pub execute_timeout: Duration,
+    /// After how much idle time a request counts as hung, while its client waits and after that.
+    pub idle_timeout: Duration,
+    pub hang_timeout: Duration,
+}
+
 /// The PEM files with which Envoy serves HTTPS.
 #[derive(Clone)]
 pub struct Certificate {
@@ -92,11 +98,9 @@ struct CertificateFile<'a> {
 }
 
 /// The files that the configuration names.
+#[derive(Clone)]
 pub struct Paths {
     pub module: PathBuf,
-    pub filter: PathBuf,
-    pub routes: PathBuf,
-    pub execution_routes: PathBuf,
     pub certificate: PathBuf,
     /// A folder: Envoy reads the certificate again when a file is moved into it.
     pub renewals: PathBuf,
@@ -108,8 +112,10 @@ pub struct Paths {
 }
 
 impl Run {
-    /// Renders Envoy's bootstrap. It refers to the files of the filter and the routes.
-    pub fn bootstrap(&self) -> String {
+    pub fn bootstrap(&self, rules: &Rules<'_>) -> String {
+        let vm = Vm::from_config(Scalar::from_path(&self.paths.module), &self.config);
+        let filter = WasmFilter::new(vm, Plugin::new(rules.json)).to_string();
+        let routes = self.routes(rules);
         let admin = match self.admin {
             Some(address) => Admin::Port(address.into()),
             None => Admin::Pipe(Scalar::from_path(&self.paths.admin_socket)),
@@ -124,11 +130,11 @@ impl Run {
             admin,
             key_server: key_server.map(|address| clusters::key_server(address, &self.paths.roots)),
             has_grpc: self.has_grpc(),
-            execution: Some(listener::execution(self)),
+            execution: Some(listener::execution(self, self.execution_routes(rules))),
             store: self.store(),
             ..Bootstrap::new(
                 "# Made by `idempotency run`.",
-                listener::ingress(self),
+                listener::ingress(self, &filter, &routes),
                 service,
             )
         };
@@ -149,13 +155,6 @@ impl Run {
         })
     }
 
-    /// Renders the file from which Envoy loads the filter, with this plugin configuration.
-    pub fn filter(&self, json: &str) -> String {
-        let vm = Vm::from_config(Scalar::from_path(&self.paths.module), &self.config);
-        let filter = WasmFilter::new(vm, Plugin::new(json));
-        FilterFile { filter }.to_string()
-    }
-
     /// Renders the file that tells Envoy where the certificate for clients is; `None` without TLS.
     pub fn certificate(&self) -> Option<String> {
         let file = CertificateFile {
@@ -165,10 +164,9 @@ impl Run {
         Some(file.to_string())
     }
 
-    /// Renders the routes of the listener for clients. The service has `timeout` to begin its
-    /// response.
-    pub fn routes(&self, hidden: &[HiddenHeader], timeout: Duration, idle: Duration) -> String {
-        let limit = Limit::UntilResponse(Seconds::Millis(timeout));
+    /// The routes of the listener for clients.
+    fn routes(&self, rules: &Rules<'_>) -> Routes {
+        let limit = Limit::UntilResponse(Seconds::Millis(rules.timeout));
         let mut routes = if self.is_transparent {
             vec![
                 Route::new(Requests::Safe, Limit::Unlimited),
@@ -179,18 +177,20 @@ impl Run {
         };
         routes.push(Route::new(Requests::All, limit));
 
-        self.routes_file(routes::INGRESS, routes, hidden, idle)
+        self.table(
+            routes::INGRESS,
+            routes,
+            rules.hidden_headers,
+            rules.idle_timeout,
+        )
     }
 
-    /// The routes of the execution listener. `config` is the current plugin configuration, which
-    /// decides whether they can pause the payments.
-    pub fn execution_routes(
-        &self,
-        config: &Config,
-        hidden: &[HiddenHeader],
-        execute_timeout: Duration,
-        idle: Duration,
-    ) -> String {
+    fn execution_routes(&self, rules: &Rules<'_>) -> Routes {
+        let Rules {
+            config,
+            execute_timeout,
+            ..
+        } = *rules;
         let limit = Limit::Whole(Seconds::Millis(route_timeout(execute_timeout)));
         let has_pause = PauseRoute::is_possible_with(config)
             && config.active_rules().all(PauseRoute::holds_requests_of);
@@ -199,24 +199,29 @@ impl Run {
             has_pause,
             ..Route::new(Requests::All, limit)
         };
-        self.routes_file(routes::EXECUTION, vec![route], hidden, idle)
+        self.table(
+            routes::EXECUTION,
+            vec![route],
+            rules.hidden_headers,
+            rules.hang_timeout,
+        )
     }
 
     /// Renders a route table. With gRPC, each route is preceded by one for gRPC calls.
-    fn routes_file(
+    fn table(
         &self,
         name: &'static str,
         routes: Vec<Route>,
         hidden: &[HiddenHeader],
         idle: Duration,
-    ) -> String {
+    ) -> Routes {
         let grpc_flags: &[bool] = if self.has_grpc() {
             &[true, false]
         } else {
             &[false]
         };
 
-        RoutesFile {
+        let table = RouteTable {
             name,
             upstream: &self.upstream,
             forwarded_key: self.forwarded_key.as_ref(),
@@ -224,8 +229,8 @@ impl Run {
             protocols: grpc_flags,
             routes,
             idle: Seconds::Millis(idle),
-        }
-        .to_string()
+        };
+        Routes::Table(table.to_string())
     }
 
     /// Whether gRPC calls reach the service over HTTP/2.

@@ -7,9 +7,9 @@ use idempotency::http::header_names::REMOVED;
 use super::hidden_headers::HiddenHeader;
 use super::key::ForwardedKey;
 use crate::address::Address;
-use crate::blocks::{PauseRoute, PausedRequests, Routes, Scalar, Seconds};
+use crate::blocks::{PauseRoute, PausedRequests, Scalar, Seconds};
 
-/// The names by which the listeners ask for their routes.
+/// The names of the listeners' route tables.
 pub const INGRESS: &str = "ingress";
 pub const EXECUTION: &str = "execution";
 /// What Envoy gives a request of HTTP/1.0 without `Host`. It is the empty name, so the filter sees
@@ -18,7 +18,7 @@ pub const NO_HOST: &str = ".";
 
 #[derive(Template)]
 #[template(path = "run/routes.yaml", escape = "none")]
-pub struct RoutesFile<'a> {
+pub struct RouteTable<'a> {
     pub name: &'static str,
     pub upstream: &'a Address,
     pub forwarded_key: Option<&'a ForwardedKey>,
@@ -58,7 +58,7 @@ pub enum Limit {
     Whole(Seconds),
 }
 
-impl RoutesFile<'_> {
+impl RouteTable<'_> {
     /// The headers that the virtual hosts copy, and which the service must not get.
     fn copied_headers(&self) -> Vec<String> {
         let of_key = self.forwarded_key.iter().flat_map(|key| &key.removed);
@@ -92,14 +92,5 @@ impl Route {
             // With only one service, the execution listener's own gauge is the count.
             is_counted: false,
         })
-    }
-}
-
-/// Makes a listener get the route table `name` from the file at `path`. Nothing is read here.
-pub fn from_file(name: &'static str, path: &std::path::Path) -> Routes {
-    Routes::File {
-        name,
-        path: Scalar::from_path(path),
-        names_api_version: false,
     }
 }

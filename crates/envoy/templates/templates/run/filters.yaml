@@ -32,11 +32,7 @@ http_filters:
     "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
 {%- endif %}
 {%- endif %}
-- name: idempotency
-  config_discovery:
-    config_source:
-      path_config_source: { path: {{ Scalar::from_path(run.paths.filter) }} }
-    type_urls: [ type.googleapis.com/envoy.extensions.filters.http.wasm.v3.Wasm ]
+- {{ filter|indent(2) }}
 {%- if run.config.protects_grpc() %}
 - {{ HttpFilter::GrpcLua|indent(2) }}
 {%- endif %}

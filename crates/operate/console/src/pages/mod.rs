@@ -23,7 +23,7 @@ use axum::extract::{Form, Path, Query, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, get, post};
-use idempotency_records::{Error, ErrorKind, session};
+use idempotency_records::{Error, ErrorKind};
 
 use crate::console::Console;
 use crate::outcome::Notice;
@@ -211,9 +211,7 @@ impl Notice {
     }
 
     fn from_error(error: Error, console: &Console) -> Self {
-        // The console may have the address from a file, and the message shows it anyway.
-        let flags = format!(" in --redis or {}", session::URL);
-        let message = error.to_string().replace(&flags, "");
+        let message = error.to_string();
         match error.kind {
             ErrorKind::Invalid => {
                 Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Check the form", message)

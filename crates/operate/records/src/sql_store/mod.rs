@@ -199,17 +199,19 @@ fn unavailable(error: sql::Error) -> Error {
 }
 
 /// Converts the error of a write, and marks it as unconfirmed unless nothing can have been written.
-fn write_error(sql::Error { kind, message }: sql::Error) -> Error {
+fn write_error(sql::Error { kind, message, .. }: sql::Error) -> Error {
     match kind {
         sql::ErrorKind::Conflict | sql::ErrorKind::Full => {
             Error::new(ErrorKind::Denied, message + ". Nothing was changed")
         }
         sql::ErrorKind::Invalid => Error {
+            is_refused_login: false,
             kind: ErrorKind::Denied,
             message,
             is_unconfirmed: true,
         },
         sql::ErrorKind::Unavailable => Error {
+            is_refused_login: false,
             kind: ErrorKind::Store,
             message,
             is_unconfirmed: true,

@@ -132,7 +132,8 @@ impl Extension<'_> {
             "CORS also {}s the {noun} {missing}, so that a browser can {}",
             list.verb, list.purpose
         );
-        self.changes.push(Diagnostic { line, message });
+        self.changes
+            .push(Diagnostic::new(line, message).about(format!("cors {} {missing}", list.field)));
 
         if written.is_empty() && list.field == "expose_headers" {
             return true;

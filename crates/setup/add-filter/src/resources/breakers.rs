@@ -88,9 +88,11 @@ fn raise(cluster: &NodeAtPath, root: &mut Part, notices: &mut Notices) -> Result
          disconnects, and could otherwise use up the connections that other requests need",
         cluster.name()
     );
-    notices
-        .changes
-        .push(Diagnostic::at(cluster.node.line, message));
+    notices.changes.push(
+        Diagnostic::at(cluster.node.line, message)
+            .about("breaker")
+            .of_cluster(cluster.name()),
+    );
     Ok(())
 }
 
@@ -115,10 +117,11 @@ fn warn_of_default_breakers(cluster: &NodeAtPath, notices: &mut Notices) {
              detached requests, raise max_connections and max_requests in its {BREAKERS}",
             cluster.name()
         ),
+        ..Diagnostic::default()
     };
 
-    let name = Some(cluster.name());
-    notices.warnings.add_about(Harm::Failures, warning, name);
+    let warning = warning.about("default-breakers").of_cluster(cluster.name());
+    notices.warnings.add(Harm::Failures, [warning]);
 }
 
 fn has_users_limits(manifest: &Manifest, cluster: &NodeAtPath) -> bool {

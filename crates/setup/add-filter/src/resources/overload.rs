@@ -67,6 +67,8 @@ pub fn count_only_clients(
         "a resource monitor now enforces your limit of {limit} connections, because {KEY} would also count each \
          detached request as a connection"
     );
-    notices.changes.push(Diagnostic::at(value.line, message));
+    notices
+        .changes
+        .push(Diagnostic::at(value.line, message).about(format!("connections {limit}")));
     Ok(())
 }

@@ -32,6 +32,7 @@ pub fn keep_link_open(
             let warning = Diagnostic {
                 line: Some(value.line),
                 message: format!("{HARM}\n  -> set {KEY} to 0"),
+                ..Diagnostic::default()
             };
             notices.warnings.add(Harm::Failures, [warning]);
         }
@@ -49,6 +50,7 @@ pub fn keep_link_open(
                 "{HARM}\n  -> set `{KEY}: 0` in a static_layer of {RUNTIME}. A drain will then also leave the \
                  connections of your own redis_proxy open"
             ),
+            ..Diagnostic::default()
         };
         notices.warnings.add(Harm::Failures, [warning]);
         return Ok(());
@@ -58,7 +60,7 @@ pub fn keep_link_open(
     notices.changes.push(Diagnostic::general(format!(
         "{RUNTIME} sets {KEY} to 0, so that the filter can still reach Redis while Envoy drains. The setting keeps the \
          connections of every redis_proxy open"
-    )));
+    )).about("redis-drain"));
     Ok(())
 }
 

@@ -86,6 +86,7 @@ pub fn protect_file(file: &File, mut rule: Value, names: &[&str]) -> Result<Inse
             vouched: &vouched,
             allowed: &[],
             listeners: &[],
+            xds_files: &[],
         },
     )
 }

@@ -1,5 +1,6 @@
 //! Finds the policies that a detached request would lose under Envoy Gateway.
 
+use envoy_mesh::entries::http_rule_may_take;
 use envoy_mesh::gateway::{
     Attachment, BackendTrafficPolicy, ClientTrafficPolicy, HttpRoute, ProxySettings, SecurityPolicy,
 };
@@ -8,13 +9,12 @@ use envoy_model::execution::ExecutionTarget;
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_yaml::Node;
 use idempotency::config::Config;
+use idempotency_check::Code;
+use idempotency_check::Report;
 
 use crate::shared::detached::{INLINE, check_resource};
 use crate::shared::matches::target_overlap;
 use crate::shared::severity::error_unless;
-use envoy_mesh::entries::http_rule_may_take;
-use idempotency_check::Code;
-use idempotency_check::Report;
 
 /// Reports the policies on the filter's routes that a detached request would skip or be misrouted
 /// by.

@@ -9,10 +9,10 @@ use envoy_mesh::gateway::{Attachment, EnvoyProxy, Gate, Merging, ProxySettings};
 use envoy_mesh::kubernetes::{Index, Location};
 use envoy_yaml::Filter;
 use idempotency::config::Config;
-
-use crate::shared::severity::error_unless;
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use crate::shared::severity::error_unless;
 
 /// Whether a `SecurityPolicy` uses an authentication or authorization filter on the filter's
 /// routes.

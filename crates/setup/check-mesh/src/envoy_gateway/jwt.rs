@@ -4,10 +4,10 @@ use envoy_mesh::gateway::{Attachment, Gate, Level, SecurityPolicy};
 use envoy_mesh::kubernetes::Index;
 use envoy_yaml::Filter;
 use idempotency::config::Config;
+use idempotency_check::Report;
 
 use crate::shared::jwt::{CODE, REFUSED, metadata_key_locations};
 use crate::shared::severity::error_unless;
-use idempotency_check::Report;
 
 /// Reports each `metadata_key` of a scope that is not the name of a JWT provider on the filter's
 /// routes. Envoy Gateway puts the claims under the name of their provider.

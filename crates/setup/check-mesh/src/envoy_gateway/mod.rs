@@ -21,14 +21,13 @@ use envoy_mesh::nearby::Roots;
 use envoy_mesh::target_proxies::TargetProxies;
 use envoy_yaml::Filter;
 use idempotency::config::Config;
-
-use crate::shared::{drain, hosts, routes};
 use idempotency_check::Report;
 use idempotency_check::rules::envoy::hidden_metrics;
 use idempotency_check::rules::grpc;
 
 pub use self::patch_names::check as check_patch_names;
 pub use self::unread::check_shared as list_unread_fields;
+use crate::shared::{drain, hosts, routes};
 
 /// A gateway routes by the host, unlike a sidecar.
 const ACCEPTS_ANY_HOST: bool = false;

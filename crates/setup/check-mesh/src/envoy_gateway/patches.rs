@@ -7,10 +7,10 @@ use envoy_mesh::gateway::{
 };
 use envoy_mesh::kubernetes::{Index, ResourceKind};
 use envoy_model::envoy::{BUFFER, WINDOW};
-
-use crate::shared::severity::error_unless;
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use crate::shared::severity::error_unless;
 
 const CODE: Code = Code::PatchTarget;
 

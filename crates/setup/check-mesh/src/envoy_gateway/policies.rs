@@ -8,12 +8,12 @@ use envoy_mesh::kubernetes::Index;
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_yaml::Filter;
 use idempotency::config::Config;
+use idempotency_check::Code;
+use idempotency_check::Report;
 
 use crate::shared::matches::target_overlap;
 use crate::shared::severity::error_unless;
 use crate::shared::targets::check_target;
-use idempotency_check::Code;
-use idempotency_check::Report;
 
 const CODE: Code = Code::PolicyConflict;
 

@@ -6,9 +6,9 @@ use envoy_mesh::gateway::{
     Gateway, Policy, SecurityPolicy,
 };
 use envoy_mesh::kubernetes::{Index, ResourceKind};
+use idempotency_check::Report;
 
 use crate::shared::unread::{list_foreign_api, list_unchecked, list_unchecked_settings};
-use idempotency_check::Report;
 
 const DOMAIN: &str = "gateway.envoyproxy.io";
 

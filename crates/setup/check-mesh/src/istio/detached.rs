@@ -11,10 +11,10 @@ use envoy_mesh::kubernetes::{
 };
 use envoy_mesh::meaning::table::{ALSO_LOST_IN_WAYPOINT, LAST_FILTERS, LOST_IN_SIDECAR};
 use idempotency::config::Config;
-
-use crate::shared::detached::{INLINE, report_needs};
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use crate::shared::detached::{INLINE, report_needs};
 
 /// Reports the plugins, patches and port settings that a detached request would miss.
 pub fn check<'m>(

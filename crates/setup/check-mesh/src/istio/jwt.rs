@@ -4,9 +4,9 @@ use envoy_mesh::istio::{Proxies, RequestAuthentication};
 use envoy_mesh::kubernetes::Index;
 use envoy_yaml::Filter;
 use idempotency::config::Config;
+use idempotency_check::Report;
 
 use crate::shared::jwt::{CODE, REFUSED, metadata_key_locations};
-use idempotency_check::Report;
 
 /// Reports a `metadata_key` other than Istio's `payload`, and proxies that none of the
 /// `RequestAuthentication`s applies to.

@@ -7,10 +7,10 @@ use envoy_mesh::istio::{
 };
 use envoy_mesh::kubernetes::resources;
 use envoy_yaml::{Filter, Host, Manifest};
-
-use crate::shared::targets::UNPROTECTED;
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use crate::shared::targets::UNPROTECTED;
 
 const CODE: Code = Code::NotInserted;
 

@@ -22,12 +22,11 @@ use envoy_mesh::nearby::Roots;
 use envoy_mesh::target_proxies::TargetProxies;
 use envoy_yaml::Filter;
 use idempotency::config::Config;
-
-use crate::shared::{drain, hosts, routes};
 use idempotency_check::Report;
 
 pub use self::listeners::check_waypoint_context;
 pub use self::unread::check_shared as list_unread_fields;
+use crate::shared::{drain, hosts, routes};
 
 const DRAIN: drain::Texts = drain::Texts {
     default: "Istio stops Envoy 5 s after the drain begins",

@@ -4,9 +4,9 @@ use envoy_mesh::istio::{DestinationRule, Proxies, Proxy};
 use envoy_mesh::kubernetes::Index;
 use envoy_yaml::Filter;
 use idempotency::config::Config;
+use idempotency_check::Report;
 
 use crate::shared::replicas::{self, SeveralPods};
-use idempotency_check::Report;
 
 pub fn check<'m>(
     index: &Index<'m>,

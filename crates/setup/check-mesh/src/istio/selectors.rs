@@ -3,11 +3,11 @@
 use envoy_mesh::gateway::Gateway;
 use envoy_mesh::istio::{Proxies, Proxy, VirtualService, gateway_name, reaches};
 use envoy_mesh::kubernetes::Index;
+use idempotency_check::Code;
+use idempotency_check::Report;
 
 use crate::shared::severity::error_unless;
 use crate::shared::targets::{UNPROTECTED, report_namespace};
-use idempotency_check::Code;
-use idempotency_check::Report;
 
 const CODE: Code = Code::NotInserted;
 

@@ -2,12 +2,12 @@
 
 use envoy_mesh::istio::{NoSidecar, Proxies, Proxy};
 use envoy_mesh::kubernetes::{Index, Service};
+use idempotency_check::Code;
+use idempotency_check::Report;
 
 use super::ports;
 use crate::shared::severity::error_unless;
 use crate::shared::targets::UNPROTECTED;
-use idempotency_check::Code;
-use idempotency_check::Report;
 
 const CODE: Code = Code::NotInserted;
 

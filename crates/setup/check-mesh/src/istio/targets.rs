@@ -3,10 +3,10 @@
 use envoy_mesh::gateway::{Gateway, GatewayClass};
 use envoy_mesh::istio::{EnvoyFilter, Extension, IstioGateway};
 use envoy_mesh::kubernetes::{Index, ResourceKind};
-
-use crate::shared::targets::{UNPROTECTED, check_target};
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use crate::shared::targets::{UNPROTECTED, check_target};
 
 const CODE: Code = Code::NotInserted;
 

@@ -3,11 +3,11 @@
 use envoy_mesh::istio::Proxies;
 use envoy_mesh::istio::known_fields::{LOADER, NETWORKING};
 use envoy_mesh::kubernetes::Index;
+use idempotency_check::Report;
 
 use crate::shared::unread::{
     list_foreign_api, list_unchecked, list_unchecked_settings, list_unknown_fields,
 };
-use idempotency_check::Report;
 
 const DOMAIN: &str = "istio.io";
 

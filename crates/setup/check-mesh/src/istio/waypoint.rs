@@ -8,10 +8,10 @@ use envoy_mesh::istio::{
 use envoy_mesh::kubernetes::{Index, ResourceKind, Service, may_be_same_namespace};
 use envoy_yaml::Filter;
 use idempotency::config::Config;
-
-use super::ports::{self, NEVER};
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use super::ports::{self, NEVER};
 
 const CODE: Code = Code::Bypassed;
 

@@ -12,11 +12,11 @@ use envoy_mesh::target_proxies::TargetProxies;
 use envoy_model::paths::overlap::{Overlap, RuleSet};
 use envoy_yaml::Filter;
 use idempotency::config::{Config, Rule};
+use idempotency_check::Code;
+use idempotency_check::Report;
 
 use super::hosts;
 use super::matches::covered_entries;
-use idempotency_check::Code;
-use idempotency_check::Report;
 
 /// A filter, and the proxies that have it.
 pub struct Protection<'a, 'm> {

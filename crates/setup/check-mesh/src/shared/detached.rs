@@ -9,10 +9,10 @@ use envoy_mesh::istio::DestinationRule;
 use envoy_mesh::kubernetes::{Index, Resource};
 use envoy_mesh::meaning::unknown_commands;
 use envoy_yaml::Span;
-
-use super::unread::list_unchecked;
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use super::unread::list_unchecked;
 
 pub const INLINE: &str = "or let the rule run inline";
 

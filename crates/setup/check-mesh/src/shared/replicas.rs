@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use envoy_mesh::kubernetes::{Autoscaler, ById, Index, Resource, Scaling, Workload};
 use envoy_yaml::Filter;
 use idempotency::config::{Config, StoreConfig};
-
-use super::severity::error_unless;
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use super::severity::error_unless;
 
 /// Why a proxy has several pods, and why that may be uncertain.
 pub struct SeveralPods {

@@ -10,10 +10,10 @@ use envoy_mesh::kubernetes::{ById, Id, Index, is_same_id};
 use envoy_model::paths::overlap::{RouteMatch, RoutePath, RuleSet};
 use envoy_model::rewrite::{Rewrite, regex_beginning};
 use idempotency::config::{PathMatcher, Rule};
-
-use super::bypass::Protection;
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use super::bypass::Protection;
 
 /// One path in lower case, or all that begin with it.
 #[derive(Clone)]

@@ -12,10 +12,10 @@ use envoy_mesh::target_proxies::TargetProxies;
 use envoy_model::execution::ExecutionTarget;
 use envoy_model::paths::overlap::RuleSet;
 use idempotency::config::Config;
-
-use super::matches::covered_entries;
 use idempotency_check::Code;
 use idempotency_check::Report;
+
+use super::matches::covered_entries;
 
 const ADVICE: &str = "name the route table that clients reach, in the chart as routeTable: docs/reference/chart.md lists the names";
 

@@ -13,15 +13,15 @@ use envoy_mesh::target_proxies::TargetProxies;
 use envoy_model::envoy::{GuardGap, names_retry_header};
 use envoy_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
 use idempotency::config::Config;
+use idempotency_check::Code;
+use idempotency_check::Report;
+use idempotency_check::rules::grpc::refused;
 
 use super::guard::GatewayGuard;
 use super::matches::target_overlap;
 use super::retries::{self, Fault, Faults};
 use super::severity::error_unless;
 use super::{detached, hosts, shadowing};
-use idempotency_check::Code;
-use idempotency_check::Report;
-use idempotency_check::rules::grpc::refused;
 
 const SHADOWED: &str =
     "another route takes the rules' paths, and this one only gets other spellings or longer names";

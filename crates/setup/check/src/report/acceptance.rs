@@ -27,7 +27,11 @@ impl Finding {
 
     /// The problem, its code and the safe remedy.
     pub fn describe(&self) -> String {
-        format!("{} [{}]\n  -> {}", self.message, self.code, self.advice)
+        let Self { message, code, .. } = self;
+        match self.advice.as_str() {
+            "" => format!("{message} [{code}]"),
+            advice => format!("{message} [{code}]\n  -> {advice}"),
+        }
     }
 }
 

@@ -13,12 +13,14 @@ use crate::spelling::did_you_mean;
 /// Begins a comment that allows warnings of its file.
 pub(super) const COMMENT: &str = "# validate --allow ";
 
-/// Whether the `# validate --allow changed-…` comments of a checked file count. Such a comment
-/// accepts a change for good, and so hides each later change of its kind.
+/// Which `# validate --allow` comments of the checked files count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ChangeComments {
-    Apply,
-    Ignore,
+pub enum Comments {
+    /// Also those of the xDS files that a file refers to.
+    All,
+    OfFile,
+    /// A comment that accepts a change does so for good, and so hides each later one of its kind.
+    OfFileButForChanges,
 }
 
 /// One `--allow`: a code, and perhaps a place, whose findings the user has accepted.
@@ -53,7 +55,7 @@ impl Allowance {
     }
 
     pub fn accepts_change(&self) -> bool {
-        self.code.starts_with("changed-")
+        Code::from_name(&self.code).is_some_and(Code::is_change)
     }
 
     /// Returns whether the allowance suppresses this finding, and if so marks it as used.

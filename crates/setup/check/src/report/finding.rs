@@ -4,6 +4,7 @@ use envoy_yaml::Span;
 use idempotency::config::{Config, ConfigWarning};
 use serde::{Serialize, Serializer};
 
+use crate::change_kind::ChangeKind;
 use crate::codes::Code;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -28,9 +29,19 @@ pub struct Finding {
     pub advice: String,
     /// The Kubernetes resource that has the line.
     pub resource: Option<Resource>,
+    /// What it is about, in the names of the user's files. Only a finding that needs acceptance has
+    /// one.
+    #[serde(skip)]
+    pub subject: String,
+    /// What has changed, if it is about a change of the filter's settings.
+    #[serde(skip)]
+    pub change: Option<ChangeKind>,
     /// The rule that a warning of the loader is about.
     #[serde(skip)]
     pub rule: Option<String>,
+    /// Whether that warning only asks for a larger buffer in Envoy.
+    #[serde(skip)]
+    pub is_about_envoy_buffer: bool,
     /// The cluster that the message names, if nothing else tells the findings with this code apart.
     #[serde(skip)]
     pub cluster: Option<String>,
@@ -82,7 +93,10 @@ impl Finding {
             message,
             advice,
             resource: None,
+            subject: String::new(),
+            change: None,
             rule: None,
+            is_about_envoy_buffer: false,
             cluster: None,
             needs_acceptance: false,
             suspected_code: None,
@@ -98,6 +112,7 @@ impl Finding {
         let message = warning.message.clone();
         let mut finding = Self::new(Severity::Warning, Code::Config, at, message, String::new());
         finding.rule = rule.map(|rule| rule.name.clone());
+        finding.is_about_envoy_buffer = warning.is_about_envoy_buffer();
         finding
     }
 
@@ -131,8 +146,13 @@ impl Finding {
         }
     }
 
-    /// Findings that agree in this are reported once.
-    pub fn identity(&self) -> (Code, String, String) {
+    /// What stays the same if the wording changes, or an edit moves the line.
+    pub fn identity(&self) -> (Code, &str) {
+        (self.code, &self.subject)
+    }
+
+    /// Findings that agree in this are printed once.
+    pub fn as_printed(&self) -> (Code, String, String) {
         (self.code, self.path.clone(), self.message.clone())
     }
 }

@@ -71,7 +71,7 @@ impl Report {
     /// Adds the finding, unless the report has one with the same code, path and message.
     pub fn push(&mut self, finding: Finding) {
         // Two filters that share a link produce the same findings.
-        if self.known.insert(finding.identity()) {
+        if self.known.insert(finding.as_printed()) {
             self.findings.push(finding);
         }
     }
@@ -100,12 +100,13 @@ impl Report {
     pub fn warn_or_stop(
         &mut self,
         needs_acceptance: bool,
-        code: Code,
+        (code, subject): (Code, String),
         at: (&str, Span),
         message: String,
         advice: String,
     ) {
         let mut finding = Finding::new(Severity::Warning, code, at, message, advice);
+        finding.subject = subject;
         finding.needs_acceptance = needs_acceptance;
         self.push(finding);
     }

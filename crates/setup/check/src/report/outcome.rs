@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use envoy_yaml::{File, Group, NodeAtPath, Set, Span, namespace};
 
-use super::allow::{Allowance, ChangeComments};
+use super::allow::{Allowance, Comments};
 use super::{FilterSummary, Finding, Report, Resource, Severity};
 use crate::codes::Code;
 
@@ -54,12 +54,7 @@ impl FileOutcome {
 impl Outcome {
     /// Distributes the findings of all groups to their files, and applies the `--allow` arguments
     /// in `allowed`. `reports` has one report for each group of the set.
-    pub fn new(
-        set: &Set,
-        reports: Vec<Report>,
-        allowed: &[String],
-        comments: ChangeComments,
-    ) -> Self {
+    pub fn new(set: &Set, reports: Vec<Report>, allowed: &[String], comments: Comments) -> Self {
         let mut outcome = Self::default();
         for file in &set.files {
             outcome.files.push(FileOutcome {
@@ -81,6 +76,29 @@ impl Outcome {
         }
 
         outcome
+    }
+
+    /// Adds what another outcome of the same set has.
+    pub fn add(&mut self, set: &Set, findings: Vec<Finding>, allow_errors: &[String]) {
+        for finding in findings {
+            let file = finding.span.file.unwrap_or_default();
+            self.update_file(file, |file| file.findings.push(finding));
+        }
+        for file in &mut self.files {
+            file.findings.sort_by_key(|finding| finding.severity);
+        }
+        for group in &set.groups {
+            self.spread_uncertainty(group);
+        }
+
+        // An `--allow` that matches a finding of either is no mistake.
+        self.allow_errors
+            .retain(|error| allow_errors.contains(error));
+    }
+
+    pub fn into_findings(self) -> Vec<Finding> {
+        let files = self.files.into_iter();
+        files.flat_map(|file| file.findings).collect()
     }
 
     pub fn count(&self, severity: Severity) -> usize {
@@ -153,11 +171,10 @@ impl Outcome {
         set: &Set,
         group: &Group,
         findings: Vec<Finding>,
-        comments: ChangeComments,
+        comments: Comments,
     ) {
         let mut resources: Vec<&NodeAtPath> = group.manifest.resources.iter().collect();
         resources.sort_by_key(|resource| resource.node.span());
-        let referred_text = read_referred_files(group);
         let mut allowances_by_holder = HashMap::new();
 
         for mut finding in findings {
@@ -174,9 +191,9 @@ impl Outcome {
             };
             finding.path = origin.path.to_owned();
 
-            let allowances = allowances_by_holder.entry(holder).or_insert_with(|| {
-                allowances_in_comments(set.files.get(holder), &referred_text, comments)
-            });
+            let allowances = allowances_by_holder
+                .entry(holder)
+                .or_insert_with(|| allowances_in_comments(set.files.get(holder), group, comments));
             // A file can't hide its own errors.
             let is_allowed = finding.severity != Severity::Error
                 && allowances
@@ -235,7 +252,7 @@ impl Outcome {
                     is_allowed |= allowance.try_suppress(name, finding);
                 }
 
-                !is_allowed && seen.insert(finding.identity())
+                !is_allowed && seen.insert(finding.as_printed())
             });
 
             findings.sort_by_key(|finding| finding.severity);
@@ -290,34 +307,24 @@ fn resource_at(resources: &[&NodeAtPath], span: Span) -> Option<Resource> {
     })
 }
 
-/// The joined text of the readable files that the group refers to.
-fn read_referred_files(group: &Group) -> Vec<u8> {
-    let mut text = Vec::new();
-
-    for referred in &group.referred {
-        if let Ok(file) = File::read(&referred.path) {
-            text.extend(file.lossy_text().bytes());
-            text.push(b'\n');
-        }
-    }
-
-    text
-}
-
 /// Collects the `# validate --allow` comments of a file and of the files that its group refers to.
 fn allowances_in_comments(
     holder: Option<&File>,
-    referred_text: &[u8],
-    comments: ChangeComments,
+    group: &Group,
+    comments: Comments,
 ) -> Vec<Allowance> {
     let mut allowances = match holder {
         Some(file) => Allowance::in_comments(&file.bytes),
         None => Vec::new(),
     };
-    allowances.extend(Allowance::in_comments(referred_text));
 
-    if comments == ChangeComments::Ignore {
-        allowances.retain(|allowance| !allowance.accepts_change());
+    match comments {
+        Comments::All => {
+            let referred = group.referred.iter();
+            allowances.extend(referred.flat_map(|xds| Allowance::in_comments(&xds.bytes)));
+        }
+        Comments::OfFile => {}
+        Comments::OfFileButForChanges => allowances.retain(|allowance| !allowance.accepts_change()),
     }
     allowances
 }

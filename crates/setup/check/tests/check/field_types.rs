@@ -3,13 +3,17 @@
 //!
 //! These tests search the source, so they also find a read that no other test runs.
 
-use std::path::Path;
-
 use envoy_model::envoy::{RETRY_FIELDS, RetryFields};
 use envoy_yaml::{ENVOY_FIELDS, FieldType, spells_field};
 use testkit::files::{files, project, read};
 
-const READERS: [&str; 3] = ["envoy/model", "setup/check", "setup/add-filter"];
+const READERS: [&str; 5] = [
+    "envoy/model",
+    "envoy/mesh",
+    "setup/check",
+    "setup/check-mesh",
+    "setup/add-filter",
+];
 
 const BOOLEAN_READS: [&str; 3] = [".flag(", "is_true", "as_bool"];
 const LIST_READS: [&str; 4] = [".list(", ".list_at(", ".items()", "Node::items"];
@@ -18,68 +22,68 @@ const LIST_READS: [&str; 4] = [".list(", ".list_at(", ".items()", "Node::items"]
 /// names that it gets, or none if it reads no field of Envoy, or takes a value of any type.
 #[rustfmt::skip]
 const INDIRECT_BOOLEANS: &[(&str, &[&str])] = &[
-    ("lint/src/rules/change/listener/inputs.rs", &["strip_any_host_port", "strip_matching_host_port", "strip_trailing_host_dot", "merge_slashes", "normalize_path"]),
-    ("lint/src/rules/change/listener/route_inputs.rs", &["ignore_port_in_host_matching"]),
-    ("lint/src/rules/envoy_gateway/detached.rs", &["match_upstream"]),
-    ("model/src/envoy/cluster.rs", &["enable_trailers"]),
-    ("model/src/envoy/cluster.rs", &["use_http_header"]),
-    ("model/src/envoy/connection_manager.rs", &["allow_custom_methods"]),
-    ("model/src/envoy/connection_manager.rs", &["use_remote_address"]),
-    ("model/src/envoy/connection_manager.rs", &["normalize_path"]),
-    ("model/src/envoy/connection_manager.rs", &["merge_slashes"]),
-    ("model/src/envoy/http_filter.rs", &["suppress_envoy_headers"]),
-    ("model/src/envoy/http_filter.rs", &["auto_mapping"]),
-    ("model/src/envoy/http_filter.rs", &["match_incoming_request_route"]),
-    ("model/src/envoy/http_filter.rs", &["clear_route_cache"]),
-    ("model/src/envoy/http_filter.rs", &["disabled"]),
-    ("model/src/envoy/http_filter.rs", &["disabled"]),
-    ("model/src/envoy/listener.rs", &["bind_to_port"]),
-    ("model/src/envoy/mod.rs", &[]),
-    ("model/src/envoy/module.rs", &["allow_on_headers_stop_iteration"]),
-    ("model/src/envoy/module.rs", &["fail_open"]),
-    ("model/src/envoy/route.rs", &[]),
-    ("model/src/envoy/route.rs", &["present_match"]),
-    ("model/src/envoy/route_condition.rs", &["case_sensitive"]),
+    ("setup/check/src/rules/change/listener/inputs.rs", &["strip_any_host_port", "strip_matching_host_port", "strip_trailing_host_dot", "merge_slashes", "normalize_path"]),
+    ("setup/check/src/rules/change/listener/route_inputs.rs", &["ignore_port_in_host_matching"]),
+    ("setup/check-mesh/src/envoy_gateway/detached.rs", &["match_upstream"]),
+    ("envoy/model/src/envoy/cluster.rs", &["enable_trailers"]),
+    ("envoy/model/src/envoy/cluster.rs", &["use_http_header"]),
+    ("envoy/model/src/envoy/connection_manager.rs", &["allow_custom_methods"]),
+    ("envoy/model/src/envoy/connection_manager.rs", &["use_remote_address"]),
+    ("envoy/model/src/envoy/connection_manager.rs", &["normalize_path"]),
+    ("envoy/model/src/envoy/connection_manager.rs", &["merge_slashes"]),
+    ("envoy/model/src/envoy/http_filter.rs", &["suppress_envoy_headers"]),
+    ("envoy/model/src/envoy/http_filter.rs", &["auto_mapping"]),
+    ("envoy/model/src/envoy/http_filter.rs", &["match_incoming_request_route"]),
+    ("envoy/model/src/envoy/http_filter.rs", &["clear_route_cache"]),
+    ("envoy/model/src/envoy/http_filter.rs", &["disabled"]),
+    ("envoy/model/src/envoy/http_filter.rs", &["disabled"]),
+    ("envoy/model/src/envoy/listener.rs", &["bind_to_port"]),
+    ("envoy/model/src/envoy/mod.rs", &[]),
+    ("envoy/model/src/envoy/module.rs", &["allow_on_headers_stop_iteration"]),
+    ("envoy/model/src/envoy/module.rs", &["fail_open"]),
+    ("envoy/model/src/envoy/route.rs", &[]),
+    ("envoy/model/src/envoy/route.rs", &["present_match"]),
+    ("envoy/model/src/envoy/route_condition.rs", &["case_sensitive"]),
 ];
 #[rustfmt::skip]
 const INDIRECT_LISTS: &[(&str, &[&str])] = &[
-    ("insert/src/obsolete.rs", &["listener_filters", "filters", "http_filters", "access_log"]),
-    ("insert/src/settings.rs", &[]),
-    ("lint/src/rules/change/listener/steps.rs", &["early_header_mutation_extensions"]),
-    ("lint/src/rules/change/listener/steps.rs", &["internal_only_headers"]),
-    ("lint/src/rules/envoy/matcher.rs", &[]),
-    ("lint/src/rules/grpc/lua.rs", &[]),
-    ("lint/src/rules/grpc/transcoder.rs", &["services"]),
-    ("model/src/envoy/connection_manager.rs", &["early_header_mutation_extensions"]),
-    ("model/src/envoy/connection_manager.rs", &[]),
-    ("model/src/envoy/connection_manager.rs", &["filters"]),
-    ("model/src/envoy/gate.rs", &[]),
-    ("model/src/envoy/gate.rs", &[]),
-    ("model/src/envoy/handover.rs", &["clusters"]),
-    ("model/src/envoy/http_filter.rs", &["upstream_http_filters"]),
-    ("model/src/envoy/http_filter.rs", &["request_mutations", "response_mutations"]),
-    ("model/src/envoy/ids.rs", &[]),
-    ("model/src/envoy/ids.rs", &[]),
-    ("model/src/envoy/members.rs", &["clusters"]),
-    ("model/src/envoy/module.rs", &[]),
-    ("model/src/envoy/module.rs", &[]),
-    ("model/src/envoy/module.rs", &["host_env_keys"]),
-    ("model/src/envoy/module.rs", &[]),
-    ("model/src/envoy/overload.rs", &["loadshed_points"]),
-    ("model/src/envoy/pinning.rs", &[]),
-    ("model/src/envoy/retry_guard.rs", &[]),
-    ("model/src/envoy/retry_guard.rs", &["request_mutations", "response_mutations"]),
-    ("model/src/envoy/route.rs", &["virtual_hosts"]),
-    ("model/src/envoy/route.rs", &["routes"]),
-    ("model/src/envoy/route.rs", &["request_mirror_policies"]),
-    ("model/src/envoy/route.rs", &["request_mirror_policies"]),
-    ("model/src/envoy/route_condition.rs", &["query_parameters"]),
-    ("model/src/envoy/spelling.rs", &[]),
-    ("model/src/envoy/spelling.rs", &[]),
-    ("model/src/meaning/header_copy.rs", &["request_mutations"]),
-    ("model/src/meaning/reader.rs", &[]),
-    ("model/src/meaning/reader.rs", &[]),
-    ("model/src/meaning/request_changes.rs", &["request_rules"]),
+    ("setup/add-filter/src/obsolete.rs", &["listener_filters", "filters", "http_filters", "access_log"]),
+    ("setup/add-filter/src/settings.rs", &[]),
+    ("setup/check/src/rules/change/listener/steps.rs", &["early_header_mutation_extensions"]),
+    ("setup/check/src/rules/change/listener/steps.rs", &["internal_only_headers"]),
+    ("setup/check/src/rules/envoy/matcher.rs", &[]),
+    ("setup/check/src/rules/grpc/lua.rs", &[]),
+    ("setup/check/src/rules/grpc/transcoder.rs", &["services"]),
+    ("envoy/model/src/envoy/connection_manager.rs", &["early_header_mutation_extensions"]),
+    ("envoy/model/src/envoy/connection_manager.rs", &[]),
+    ("envoy/model/src/envoy/connection_manager.rs", &["filters"]),
+    ("envoy/model/src/envoy/gate.rs", &[]),
+    ("envoy/model/src/envoy/gate.rs", &[]),
+    ("envoy/model/src/envoy/handover.rs", &["clusters"]),
+    ("envoy/model/src/envoy/http_filter.rs", &["upstream_http_filters"]),
+    ("envoy/model/src/envoy/http_filter.rs", &["request_mutations", "response_mutations"]),
+    ("envoy/model/src/envoy/ids.rs", &[]),
+    ("envoy/model/src/envoy/ids.rs", &[]),
+    ("envoy/model/src/envoy/members.rs", &["clusters"]),
+    ("envoy/model/src/envoy/module.rs", &[]),
+    ("envoy/model/src/envoy/module.rs", &[]),
+    ("envoy/model/src/envoy/module.rs", &["host_env_keys"]),
+    ("envoy/model/src/envoy/module.rs", &[]),
+    ("envoy/model/src/envoy/overload.rs", &["loadshed_points"]),
+    ("envoy/model/src/envoy/pinning.rs", &[]),
+    ("envoy/model/src/envoy/retry_guard.rs", &[]),
+    ("envoy/model/src/envoy/retry_guard.rs", &["request_mutations", "response_mutations"]),
+    ("envoy/model/src/envoy/route.rs", &["virtual_hosts"]),
+    ("envoy/model/src/envoy/route.rs", &["routes"]),
+    ("envoy/model/src/envoy/route.rs", &["request_mirror_policies"]),
+    ("envoy/model/src/envoy/route.rs", &["request_mirror_policies"]),
+    ("envoy/model/src/envoy/route_condition.rs", &["query_parameters"]),
+    ("envoy/model/src/envoy/spelling.rs", &[]),
+    ("envoy/model/src/envoy/spelling.rs", &[]),
+    ("envoy/model/src/meaning/header_copy.rs", &["request_mutations"]),
+    ("envoy/model/src/meaning/reader.rs", &[]),
+    ("envoy/model/src/meaning/reader.rs", &[]),
+    ("envoy/model/src/meaning/request_changes.rs", &["request_rules"]),
 ];
 
 /// They are in the filter's own metadata, in Envoy's dump, or in a mesh's resource.
@@ -95,11 +99,13 @@ const OTHER_CAPITALS: &[&str] = &[
     "CEL", "ENVOY_DYNAMIC_MODULES_SEARCH_PATH", "FILTER_STATE", "METADATA", "RBAC", "TLS", "TYPED_CEL",
 ];
 /// These have tables of their own: what a dump leaves out, and the commands of format strings.
-const NAMING_DEFAULTS_OR_COMMANDS: [&str; 2] =
-    ["model/src/envoy/spelling.rs", "model/src/meaning/table.rs"];
+const NAMING_DEFAULTS_OR_COMMANDS: [&str; 2] = [
+    "envoy/model/src/envoy/spelling.rs",
+    "envoy/model/src/meaning/table.rs",
+];
 
 struct Source {
-    /// Such as `model/src/lib.rs`.
+    /// Such as `envoy/model/src/lib.rs`.
     name: String,
     code: String,
 }

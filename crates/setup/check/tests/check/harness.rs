@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use idempotency_check::{Options, Styles, Validation, validate};
+use idempotency_check::{Finding, Options, Styles, Validation};
+use idempotency_protect::commands::snippet::{Baseline, compare};
+use idempotency_protect::commands::validate;
 use serde_json::Value;
 use testkit::files::project;
 use testkit::findings::Validator;
@@ -80,11 +82,7 @@ impl Check {
 
     fn run_with(self, print: fn(&Validation) -> String) -> Checked {
         enter_project_root();
-        let (code, out) = match validate(
-            &self.options,
-            &mut |_, _| None,
-            idempotency_check_mesh::check,
-        ) {
+        let (code, out) = match validate(&self.options, &mut |_, _| None, true) {
             Ok(validation) => (i32::from(!validation.has_passed()), print(&validation)),
             Err(error) => (2, format!("{error}\n")),
         };
@@ -127,4 +125,17 @@ impl Checked {
 pub fn enter_project_root() {
     static ENTER_ROOT: Once = Once::new();
     ENTER_ROOT.call_once(|| std::env::set_current_dir(project("")).unwrap());
+}
+
+/// The findings of `envoy-snippet` about a `new` file that is compared with an `old` one.
+pub fn compare_generated(new: &envoy_yaml::File, old: PathBuf) -> Vec<Finding> {
+    let baseline = Baseline {
+        replaced: Some(new.name.as_ref()),
+        against: &[old],
+        allow: &[],
+    };
+    compare(baseline, &new.lossy_text(), Vec::new())
+        .unwrap()
+        .0
+        .findings()
 }

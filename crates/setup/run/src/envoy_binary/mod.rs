@@ -17,7 +17,7 @@ use etcetera::BaseStrategy as _;
 use self::index::Index;
 use self::version::Version;
 use self::wheel::{PINNED, Wheel};
-use crate::error::Error;
+use crate::Error;
 use crate::event::Event;
 
 /// As many symbolic links in a row as Linux follows.

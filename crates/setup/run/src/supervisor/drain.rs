@@ -16,6 +16,8 @@ pub struct DrainOptions {
     pub timeout: Duration,
     /// If not, other requests get only a few seconds once no payment runs.
     pub waits_for_all_requests: bool,
+    /// The runtime key by which this Envoy refuses new requests, if it has one.
+    pub refusal_key: Option<&'static str>,
 }
 
 /// The report of a drain that has finished, or why the end of Envoy may cut off a payment.
@@ -33,7 +35,7 @@ pub enum Message {
 
 impl DrainOptions {
     /// Returns the warnings about a drain of this Envoy, and changes nothing.
-    pub(crate) fn check(&self) -> Vec<String> {
+    pub(super) fn check(&self) -> Vec<String> {
         match self.prepare() {
             Ok(drain) => drain.warnings,
             Err(error) => vec![format!(
@@ -44,13 +46,13 @@ impl DrainOptions {
     }
 
     /// Drains Envoy. If that fails, it still waits for the filter.
-    pub(super) fn drain(&self, refusal_key: Option<&str>, send: &dyn Fn(Message)) {
+    pub(super) fn drain(&self, send: &dyn Fn(Message)) {
         let deadline = Instant::now() + self.timeout;
         if self.wait_for_start(deadline, send) == Start::NotListening {
             return send(Message::Drained(Ok(None)));
         }
 
-        match self.close_and_wait(refusal_key, send).map(Box::new) {
+        match self.close_and_wait(send).map(Box::new) {
             Ok(report) if report.rest.is_ok() => return send(Message::Drained(Ok(Some(report)))),
             Ok(report) => send(Message::Unfinished(report)),
             Err(error) => send(Message::Warning(format!(
@@ -78,18 +80,14 @@ impl DrainOptions {
         }
     }
 
-    fn close_and_wait(
-        &self,
-        refusal_key: Option<&str>,
-        send: &dyn Fn(Message),
-    ) -> Result<Report, Error> {
+    fn close_and_wait(&self, send: &dyn Fn(Message)) -> Result<Report, Error> {
         let mut drain = self.prepare()?;
-        if let Some(key) = refusal_key {
+        if let Some(key) = self.refusal_key {
             // Workers take the calls in order, so once the port is closed, each of them refuses
             // requests. A failing health check would also close the execution listener's connections.
             drain.refuse_requests(key);
         } else if let Err(warning) = drain.tell_load_balancer() {
-            send(Message::Warning(warning));
+            send(Message::Warning(warning.message));
         }
         drain.close_listeners()?;
 

@@ -1,135 +1,162 @@
-//! Supervises Envoy from its start to its stop, for both kinds of `run`.
+//! Supervises Envoy from its start to its stop, whichever bootstrap it has.
 //!
-//! The loop passes signals on, notices Envoy's end, and drains Envoy at a stop. What only one kind
-//! does is behind [`Kind`].
+//! `start` launches Envoy with a `private_copy` of the configuration. `change` asks `decide` about
+//! each later one, and `swap` gives it to Envoy. `stop` drains Envoy. Whenever they `wait`, signals
+//! are passed on and Envoy's end is noticed.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "a real process runs in real time"
-)]
-
+mod certificate;
+mod change;
+mod counters;
 mod drain;
+mod modules;
 mod patience;
+mod private_copy;
+mod start;
 mod stop;
+mod swap;
+mod wait;
 
-use std::process::ExitStatus;
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use envoy_admin::drain::{Awaited, Report, Start};
-use rustix::process::Signal;
+use envoy_admin::Admin;
+use envoy_admin::address::Address;
+use idempotency_check::Code;
+use idempotency_console::reachable;
+use idempotency_protect::control::Control;
+use idempotency_protect::{Obstacle, Protected};
 
-pub use self::drain::DrainOptions;
-pub use self::patience::Hang;
-use self::patience::{Patience, Verdict};
-use crate::activity::Activity;
-use crate::child::{Child, reap_orphans};
-use crate::error::Error;
+pub use self::certificate::{Certificate, RENEWALS};
+use self::change::Replaced;
+use self::modules::Modules;
+use self::patience::Hang;
+use self::private_copy::PrivateCopy;
+use crate::Error;
+use crate::event::{Event, Reporter, State};
+use crate::narrator::{Narrator, Subject};
+use crate::operators::Operators;
+use crate::private_folder::PrivateFolder;
 use crate::probes::Probes;
-use crate::signals::Signals;
+use crate::process::envoy::Envoy;
+use crate::process::{Child, Signals};
+use crate::source::Source;
+use crate::store::{Keeper, LoginCheck, Noting, StoreService};
 
-/// The time between two polls of the signals, a file or Envoy's statistics.
-pub const TICK: Duration = Duration::from_millis(100);
-/// The time between two looks at whether Envoy is at work. Each reads all of `/proc`.
-const ACTIVITY_PAUSE: Duration = Duration::from_secs(1);
-
-/// What is particular to one kind of `run`.
-pub trait Kind {
-    /// The runtime key by which its Envoy refuses new requests, if it has one.
-    const REFUSAL_KEY: Option<&'static str> = None;
-
+/// A start that has passed its checks.
+pub struct Launch<'a> {
+    pub protected: Protected,
+    /// The changes that the user has accepted with it.
+    pub accepted: Vec<Code>,
+    pub source: Source<'a>,
+    pub envoy: Envoy,
     /// `None` if Envoy has no admin interface at a known address.
-    fn drain_options(&self) -> Option<DrainOptions>;
+    pub admin: Option<AdminPlace>,
+    pub stop: StopOptions,
+    /// The folder through which Envoy gets changes, or why there is none.
+    pub folder: Result<&'a PrivateFolder, Obstacle>,
+    pub signals: Signals,
+    pub probes: Option<Probes>,
+    pub store_service: Option<StoreService>,
+    /// `None` if this machine has no way to the store.
+    pub noting: Option<Noting>,
+    pub login: Option<LoginCheck>,
+    /// `None` if Envoy prints its log itself.
+    pub narration: Option<Subject<'a>>,
+    pub certificate: Option<Certificate>,
+    pub operators: Operators,
+}
 
-    /// Waits until Envoy serves clients, and says so.
-    fn start(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption>;
+pub enum AdminPlace {
+    At(Address),
+    /// Envoy writes its address into this file, since only Envoy knows which port 0 stands for.
+    InFile(PathBuf),
+}
 
-    /// Called once a tick between the start and the stop. It may wait through the `supervisor`.
-    fn apply_changes(&mut self, supervisor: &mut Supervisor) -> Result<(), Interruption>;
+/// What the user has chosen for a stop.
+#[derive(Clone, Default)]
+pub struct StopOptions {
+    /// The names or ports of protected listeners that stay open.
+    pub keep_open: Vec<String>,
+    /// Without it, a stop waits as long as a payment can take, and only briefly for other requests.
+    pub timeout: Option<Duration>,
+}
 
-    /// Does what is due at each tick, also during a wait. An error ends `run` without a drain.
-    fn tick(&mut self, phase: Phase) -> Result<(), Error>;
+/// How far a start has come.
+#[derive(Default)]
+pub struct Attempt {
+    /// Whether Envoy may have served a request.
+    pub was_live: bool,
+    /// Whether it has rejected a part of its configuration.
+    pub was_rejected: bool,
+}
 
-    /// Lets this time pass. A thread with urgent news ends the pause early.
-    fn pause(&mut self, duration: Duration) {
-        std::thread::park_timeout(duration);
-    }
+struct Supervisor<'a> {
+    source: Source<'a>,
+    reporter: &'a dyn Reporter,
+    program: Envoy,
+    envoy: Child,
+    signals: Signals,
+    phase: Phase,
+    attempt: &'a mut Attempt,
+    admin_place: Option<AdminPlace>,
+    /// `None` until Envoy has started.
+    admin: Option<Admin>,
+    stop: StopOptions,
 
-    fn observe(&mut self, step: Step<'_>);
+    /// What Envoy runs, and what it has run before.
+    serving: Protected,
+    replaced: Vec<Replaced>,
+    /// How long a payment can take, under any configuration so far.
+    stop_limit: Duration,
+    request_time: Duration,
+    folder: Option<&'a PrivateFolder>,
+    copy: Result<PrivateCopy<'a>, Obstacle>,
+    modules: Modules,
+    control: Option<Control>,
 
-    /// Whether a stop has nothing to wait for but the drain.
-    fn has_finished(&self) -> bool {
-        true
-    }
-
-    /// The id of a child process for which the kind itself waits.
-    fn child(&self) -> Option<u32> {
-        None
-    }
-
-    /// Builds the error for an Envoy that has ended by itself.
-    fn describe_end(&mut self, status: ExitStatus) -> Error;
+    probes: Option<Probes>,
+    store_service: Option<StoreService>,
+    keeper: Option<Keeper>,
+    /// `None` once it has passed.
+    login: Option<LoginCheck>,
+    narrator: Option<Narrator<'a>>,
+    certificate: Option<Certificate>,
+    operators: Operators,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+enum Phase {
     Starting,
     Serving,
     Stopping,
 }
 
-/// What the supervisor tells the kind.
-#[derive(Clone, Copy)]
-pub enum Step<'a> {
-    /// Envoy is still at work on its start, or on a change, after this time.
-    SlowEnvoy(Duration),
-    Warning(&'a str),
-    Stopping,
-    /// What the drain waits for, and for how long at most.
-    Waiting(Awaited, Duration),
-    Drained(&'a Report),
-    /// The stop ends Envoy next. Unless that Envoy refuses requests, a payment may begin meanwhile.
-    EndingEnvoy,
-}
-
 /// Why a wait ended without its result.
-pub enum Interruption {
+enum Interruption {
     Signal,
     EnvoyHangs(Hang),
     /// `run` can't go on.
     Failed(Error),
 }
 
-pub struct Supervisor {
-    envoy: Child,
-    signals: Signals,
-    probes: Option<Probes>,
-    phase: Phase,
+/// Starts Envoy, and supervises it until a signal has stopped it, or it can't go on. Call it on the
+/// main thread, which Envoy never outlives.
+pub fn supervise<'a>(
+    launch: Launch<'a>,
+    attempt: &'a mut Attempt,
+    reporter: &'a dyn Reporter,
+) -> Result<(), Error> {
+    let mut supervisor = Supervisor::launch(launch, attempt, reporter)?;
+    let stopped = supervisor.serve().and_then(|()| supervisor.stop());
+
+    supervisor.finish(stopped)
 }
 
-impl Supervisor {
-    /// Supervises `envoy` until a signal has stopped it, or it can't go on. Either way, it has ended
-    /// afterwards.
-    pub fn run(
-        kind: &mut impl Kind,
-        envoy: Child,
-        signals: Signals,
-        probes: Option<Probes>,
-    ) -> Result<(), Error> {
-        let mut supervisor = Self {
-            envoy,
-            signals,
-            probes,
-            phase: Phase::Starting,
-        };
-
-        let result = supervisor.serve(kind).and_then(|()| supervisor.stop(kind));
-        supervisor.end_envoy(kind);
-        result
-    }
-
+impl Supervisor<'_> {
     /// Returns at a signal for a stop.
-    fn serve(&mut self, kind: &mut impl Kind) -> Result<(), Error> {
-        let mut outcome = kind.start(self);
+    fn serve(&mut self) -> Result<(), Error> {
+        let mut outcome = self.start();
 
         loop {
             match outcome {
@@ -137,105 +164,40 @@ impl Supervisor {
                 Err(Interruption::Failed(error)) => return Err(error),
                 // Its workers may still serve payments.
                 Err(Interruption::EnvoyHangs(hang)) => {
-                    kind.observe(Step::Warning(&format!("Envoy did not answer: {hang}")));
+                    self.warn(&format!("Envoy did not answer: {hang}"));
                 }
                 Ok(()) => {}
             }
 
             self.phase = Phase::Serving;
-            outcome = self.tick(kind).and_then(|()| kind.apply_changes(self));
+            outcome = self.tick().and_then(|()| self.follow_changes());
         }
     }
 
-    /// Waits for one tick, and does what is due.
-    pub fn tick(&mut self, kind: &mut impl Kind) -> Result<(), Interruption> {
-        kind.pause(TICK);
-        if let Some(status) = self.envoy.status() {
-            return Err(Interruption::Failed(kind.describe_end(status)));
-        }
-        kind.tick(self.phase).map_err(Interruption::Failed)?;
-
-        // A starting Envoy would ignore it, although it may have opened its logs.
-        if self.phase != Phase::Starting && self.signals.take_log_rotation() {
-            self.envoy.signal(Signal::USR1);
-        }
-        let mut children = vec![self.envoy.process.id()];
-        children.extend(kind.child());
-        reap_orphans(&children);
-
-        if self.signals.take() {
-            return Err(Interruption::Signal);
-        }
-        Ok(())
-    }
-
-    /// Whether `SIGHUP` has arrived since the last call.
-    pub fn take_hangup(&self) -> bool {
-        self.signals.take_hangup()
-    }
-
-    /// Waits until Envoy says that it has started.
-    pub fn wait_until_live(&mut self, kind: &mut impl Kind) -> Result<(), Interruption> {
-        self.wait_for_envoy(kind, |kind| {
-            let admin = kind.drain_options()?.admin;
-            (Start::read(&admin) == Start::Done).then_some(())
-        })
-    }
-
-    /// Calls `probe` once a tick until it has a result, or Envoy hangs.
-    pub fn wait_for_envoy<K: Kind, T>(
-        &mut self,
-        kind: &mut K,
-        mut probe: impl FnMut(&K) -> Option<T>,
-    ) -> Result<T, Interruption> {
-        let start = Instant::now();
-        let mut patience = Patience::default();
-
-        loop {
-            if let Some(result) = self.wait(kind, ACTIVITY_PAUSE, &mut probe)? {
-                return Ok(result);
-            }
-
-            let waited = start.elapsed();
-            let activity = Activity::for_process_family(self.envoy.process.id());
-            match patience.observe(waited, activity) {
-                Verdict::Wait => {}
-                Verdict::Report => kind.observe(Step::SlowEnvoy(waited)),
-                Verdict::GiveUp(hang) => return Err(Interruption::EnvoyHangs(hang)),
+    fn admin_address(&self) -> Option<Address> {
+        match self.admin_place.as_ref()? {
+            AdminPlace::At(address) => Some(address.clone()),
+            AdminPlace::InFile(_) => {
+                Address::parse(&reachable(self.admin_port()?).to_string()).ok()
             }
         }
     }
 
-    /// Calls `probe` once a tick until it has a result. Returns `None` after `limit`, and a tick
-    /// after the last call, so that an Envoy which a probe has woken is idle again.
-    pub fn wait<K: Kind, T>(
-        &mut self,
-        kind: &mut K,
-        limit: Duration,
-        mut probe: impl FnMut(&K) -> Option<T>,
-    ) -> Result<Option<T>, Interruption> {
-        let start = Instant::now();
-
-        while start.elapsed() <= limit {
-            if let Some(result) = probe(kind) {
-                return Ok(Some(result));
-            }
-            self.tick(kind)?;
-        }
-        Ok(None)
+    fn admin_port(&self) -> Option<SocketAddr> {
+        let AdminPlace::InFile(file) = self.admin_place.as_ref()? else {
+            return None;
+        };
+        std::fs::read_to_string(file).ok()?.trim().parse().ok()
     }
 
-    /// Runs a slow `task` on a thread, and goes on supervising until it has ended.
-    pub fn in_background<T: Send + 'static>(
-        &mut self,
-        kind: &mut impl Kind,
-        task: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Interruption> {
-        let thread = std::thread::spawn(task);
-        self.wait(kind, Duration::MAX, |_| thread.is_finished().then_some(()))?;
+    fn state(&self) -> State {
+        State {
+            is_enforcing: self.serving.is_enforcing(),
+            drain_timeout: self.stop.timeout.unwrap_or(self.stop_limit),
+        }
+    }
 
-        thread
-            .join()
-            .map_err(|_| Interruption::Failed(Error::interrupted("a thread of `run` has failed")))
+    fn warn(&self, message: &str) {
+        self.reporter.event(Event::Warning(message));
     }
 }

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::activity::Activity;
+use crate::process::Activity;
 
 /// How long Envoy may be idle in one wait, in all. No wait ends sooner.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(60);

@@ -7,9 +7,14 @@ use envoy_admin::drain::wait_for_filter;
 use rustix::process::Signal;
 
 use super::drain::{DrainOptions, Drained, Message};
-use super::{Interruption, Kind, Phase, Step, Supervisor};
-use crate::error::Error;
+use super::{Interruption, Phase, Supervisor};
+use crate::Error;
+use crate::event::Event;
+use crate::narrator::Narrator;
+use crate::operators::Operators;
 
+/// The runtime key by which the built-in bootstrap refuses new requests.
+const REFUSAL_KEY: &str = "stopping";
 /// A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice
 /// within this time.
 const REPEATED_SIGNAL: Duration = Duration::from_millis(200);
@@ -17,25 +22,33 @@ const REPEATED_SIGNAL: Duration = Duration::from_millis(200);
 const ENVOY_STOP_PATIENCE: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-impl Supervisor {
+impl Supervisor<'_> {
     /// Lets the running payments finish and be stored, and ends Envoy.
-    pub(super) fn stop<K: Kind>(&mut self, kind: &mut K) -> Result<(), Error> {
+    pub(super) fn stop(&mut self) -> Result<(), Error> {
         self.phase = Phase::Stopping;
+        // A stop lets a starting Envoy become live.
+        self.attempt.was_live = true;
         if let Some(probes) = &self.probes {
             probes.set_stopping();
         }
         std::thread::sleep(REPEATED_SIGNAL);
         self.signals.begin_drain();
-        kind.observe(Step::Stopping);
 
-        let drained = match kind.drain_options() {
-            Some(options) => self.drain(kind, &options)?,
+        if let Some(narrator) = &mut self.narrator {
+            narrator.begin_stop();
+        }
+        self.operators.close();
+        self.reporter.event(Event::Stopping);
+
+        let drained = match self.drain_options() {
+            Some(options) => self.drain(&options)?,
             None => Ok(None),
         };
 
         // A payment may begin on an idle connection at any moment, so the report comes later.
-        kind.observe(Step::EndingEnvoy);
-        self.end_envoy(kind);
+        let admin = self.admin.as_ref().filter(|_| self.narrator.is_some());
+        let has_written = admin.is_none_or(Narrator::may_have_records);
+        self.end_envoy(has_written);
 
         let report = drained.map_err(|why| {
             Error::interrupted(format!(
@@ -44,13 +57,49 @@ impl Supervisor {
             ))
         })?;
         if let Some(report) = report {
-            kind.observe(Step::Drained(&report));
+            self.reporter.event(Event::Drained(&report));
         }
         Ok(())
     }
 
+    /// Ends all that is left, and says how `run` has ended.
+    pub(super) fn finish(mut self, stopped: Result<(), Error>) -> Result<(), Error> {
+        self.end_envoy(self.attempt.was_live);
+        if let Some(narrator) = &mut self.narrator {
+            narrator.relay_last_lines();
+        }
+        if self.attempt.was_rejected {
+            return Err(Error::interrupted(format!(
+                "Envoy has rejected the filter or the routes of {}. Its own log says why",
+                self.source.name()
+            )));
+        }
+        stopped?;
+
+        self.operators = Operators::default();
+        self.store_service = None;
+        if self.reporter.owes_audit_lines() {
+            return Err(Error::interrupted(
+                "stopped before all audit lines were printed",
+            ));
+        }
+        self.reporter.event(Event::Stopped);
+        Ok(())
+    }
+
+    /// `None` if Envoy has no admin interface at a known address.
+    pub(super) fn drain_options(&self) -> Option<DrainOptions> {
+        Some(DrainOptions {
+            admin: self.admin_address()?,
+            keep_open: self.stop.keep_open.clone(),
+            timeout: self.state().drain_timeout,
+            waits_for_all_requests: self.stop.timeout.is_some(),
+            refusal_key: self.serving.built_in.as_ref().map(|_| REFUSAL_KEY),
+        })
+    }
+
     /// Returns once Envoy must stop. SIGINT or SIGQUIT ends the wait.
-    fn drain<K: Kind>(&mut self, kind: &mut K, options: &DrainOptions) -> Result<Drained, Error> {
+    fn drain(&mut self, options: &DrainOptions) -> Result<Drained, Error> {
         let start = Instant::now();
         let (sender, messages) = mpsc::channel();
         let supervision = std::thread::current();
@@ -59,17 +108,18 @@ impl Supervisor {
             supervision.unpark();
         };
         let for_thread = options.clone();
-        std::thread::spawn(move || for_thread.drain(K::REFUSAL_KEY, &send));
+        std::thread::spawn(move || for_thread.drain(&send));
 
         let mut drained = None;
         loop {
-            drained = drained.or_else(|| pass_on(&messages, kind));
-            let has_finished = kind.has_finished() || start.elapsed() > options.timeout;
+            drained = drained.or_else(|| self.pass_on(&messages));
+            let has_ended = self.operators.have_ended() && !self.reporter.owes_audit_lines();
+            let has_finished = has_ended || start.elapsed() > options.timeout;
             if let Some(drained) = drained.take_if(|_| has_finished) {
                 return Ok(drained);
             }
 
-            match self.tick(kind) {
+            match self.tick() {
                 Ok(()) | Err(Interruption::EnvoyHangs(_)) => {}
                 Err(Interruption::Failed(error)) => return Err(error),
                 // What is left may be requests without a claim, such as downloads.
@@ -82,27 +132,37 @@ impl Supervisor {
         }
     }
 
-    /// Ends Envoy, unless it has ended, and kills it if that takes too long.
-    pub(super) fn end_envoy(&mut self, kind: &mut impl Kind) {
+    /// Reports the drain's progress, and returns its result once it has one.
+    fn pass_on(&mut self, messages: &Receiver<Message>) -> Option<Drained> {
+        for message in messages.try_iter() {
+            match (message, &mut self.narrator) {
+                (Message::Warning(text), _) => self.warn(&text),
+                (Message::Waiting(awaited, limit), Some(narrator)) => {
+                    narrator.report_wait(awaited, limit)
+                }
+                (Message::Waiting(awaited, limit), None) => {
+                    self.reporter.event(Event::Awaiting { awaited, limit })
+                }
+                (Message::Unfinished(report), _) => self.reporter.event(Event::Drained(&report)),
+                (Message::Drained(drained), _) => return Some(drained),
+            }
+        }
+        None
+    }
+
+    /// Ends Envoy, unless it has ended, and kills it if that takes too long. Then it tells the store's
+    /// note whether this Envoy `has_written` a record.
+    fn end_envoy(&mut self, has_written: bool) {
         self.envoy.signal(Signal::TERM);
 
         let start = Instant::now();
         while self.envoy.status().is_none() && start.elapsed() < ENVOY_STOP_PATIENCE {
-            kind.pause(POLL_PAUSE);
+            self.pause(POLL_PAUSE);
         }
         let _ = self.envoy.kill();
-    }
-}
 
-/// Tells the kind of the drain's progress, and returns its result once it has one.
-fn pass_on(messages: &Receiver<Message>, kind: &mut impl Kind) -> Option<Drained> {
-    for message in messages.try_iter() {
-        match message {
-            Message::Warning(text) => kind.observe(Step::Warning(&text)),
-            Message::Waiting(awaited, left) => kind.observe(Step::Waiting(awaited, left)),
-            Message::Unfinished(report) => kind.observe(Step::Drained(&report)),
-            Message::Drained(drained) => return Some(drained),
+        if let Some(keeper) = self.keeper.take() {
+            keeper.stop(has_written);
         }
     }
-    None
 }

@@ -7,9 +7,7 @@ mod timeouts;
 
 use envoy_templates::timeouts::Timeouts;
 use envoy_yaml::{self as manifest, Plugin};
-use idempotency::config::{
-    self, Config, ConfigError, ConfigErrorKind, ConfigWarning, buffer_warning, camel_case,
-};
+use idempotency::config::{self, Config, ConfigError, ConfigErrorKind, ConfigWarning, camel_case};
 use serde_json::{Map, Value, json};
 
 pub use self::scopes::metadata_key;
@@ -83,7 +81,7 @@ impl Provided<'_> {
 
         // The warning that Envoy's buffer limit may be too small doesn't apply: the command raises
         // that limit itself.
-        warnings.retain(|warning| *warning != buffer_warning(&warning.path));
+        warnings.retain(|warning| !warning.is_about_envoy_buffer());
 
         Ok(Completed {
             json: Value::Object(top).to_string(),

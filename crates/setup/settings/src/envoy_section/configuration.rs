@@ -2,7 +2,7 @@
 
 use envoy_templates::timeouts::Timeouts;
 use envoy_yaml::{self as manifest, InputError, Plugin};
-use idempotency::config::{self, Config, ConfigError, buffer_warning};
+use idempotency::config::{self, Config, ConfigError};
 
 use super::EnvoySection;
 use crate::completion::{Completed, Provided, ServiceAccess, server_setting};
@@ -68,7 +68,7 @@ impl EnvoySection {
         let (config, mut warnings) = config::load_with_warnings(json.as_bytes()).ok()?;
 
         // `protect` raises Envoy's buffer limit itself.
-        warnings.retain(|warning| *warning != buffer_warning(&warning.path));
+        warnings.retain(|warning| !warning.is_about_envoy_buffer());
 
         self.leads_to_service_if_needed(&config)
             .then_some(Completed {

@@ -52,7 +52,8 @@ impl RedisStore {
         if address.password.is_none() && address.user.as_ref().is_some_and(|user| user != "default")
         {
             return Err(usage(format!(
-                "the user of Redis needs a password: set {PASSWORD}, or name a file with --redis-password-file"
+                "the user of Redis needs a password: {}",
+                self.names.give_password
             )));
         }
 
@@ -69,7 +70,7 @@ impl RedisStore {
             session: session::Store {
                 access,
                 timeout: TIMEOUT,
-                cluster_option: "--cluster",
+                names: self.names,
             },
         })
     }

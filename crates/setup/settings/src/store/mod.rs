@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use envoy_yaml::InputError;
+use idempotency_records::session::OptionNames;
 use idempotency_records::store::Store as Records;
 use idempotency_sql_store::Location;
 
@@ -43,6 +44,20 @@ impl Store {
             Self::Redis(redis) => Some(redis.named_by),
             Self::Database(database) => Some(database.named_by),
         }
+    }
+
+    /// Lets messages name the settings of the section `envoy`, for a command without the flags.
+    #[must_use]
+    pub fn without_flags(mut self) -> Self {
+        match &mut self {
+            Self::Redis(redis) => redis.names = OptionNames::SECTION_ENVOY,
+            Self::Database(Database {
+                location: Location::Postgres(server),
+                ..
+            }) => server.password_option = "envoy.store_password_file",
+            Self::Database(_) | Self::Unnamed => {}
+        }
+        self
     }
 
     pub const fn is_named(&self) -> bool {

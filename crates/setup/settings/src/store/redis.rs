@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use envoy_yaml::InputError;
-use idempotency_records::session::{self, LOGIN_ADVICE, PASSWORD, URL};
+use idempotency_records::session::{self, OptionNames, PASSWORD, URL};
 use idempotency_redis_client::{Access, Certificates, RedisUrl, Role, UrlError};
 use idempotency_transport::read_password;
 use redis::ConnectionInfo;
@@ -32,6 +32,7 @@ pub struct RedisStore {
     pub(super) named_by: &'static str,
     /// Whether the addresses are in the list of processes.
     is_in_arguments: bool,
+    pub(super) names: OptionNames,
 }
 
 impl RedisStore {
@@ -62,6 +63,7 @@ impl RedisStore {
             client_key: options.redis_client_key.clone(),
             named_by,
             is_in_arguments,
+            names: OptionNames::FLAGS,
         })
     }
 
@@ -99,7 +101,10 @@ impl RedisStore {
         Ok(session::Store {
             access: self.access()?,
             timeout,
-            cluster_option: self.cluster_option(),
+            names: OptionNames {
+                cause_of_cluster: self.cluster_option(),
+                ..self.names
+            },
         })
     }
 
@@ -133,7 +138,8 @@ impl RedisStore {
         }
         if self.is_tls() && !self.servers.iter().all(RedisUrl::is_tls) {
             return Err(usage(format!(
-                "--redis or {URL}: either all URLs begin with rediss://, or none"
+                "{}: either all URLs begin with rediss://, or none",
+                self.names.address
             )));
         }
 
@@ -142,14 +148,14 @@ impl RedisStore {
             role,
             certificates: self.certificates()?,
             password_file: self.password_file.clone(),
-            login_advice: LOGIN_ADVICE,
+            login_advice: self.names.check_login,
         })
     }
 
     /// The option that makes this Redis a cluster, if it is one.
     const fn cluster_option(&self) -> &'static str {
         if self.is_cluster {
-            "--cluster"
+            self.names.cluster
         } else {
             "several URLs without --sentinel"
         }
@@ -190,10 +196,12 @@ impl RedisStore {
             return Ok(certificates);
         }
 
+        let files_option = match certificates.client {
+            Some(_) => "--redis-ca, --redis-client-cert",
+            None => self.names.ca,
+        };
         if !self.is_tls() {
-            return Err(usage(
-                "--redis-ca, --redis-client-cert: only with --redis rediss://…",
-            ));
+            return Err(usage(format!("{files_option}: only with rediss://…")));
         }
 
         let files = [&self.client_certificate, &self.client_key, &self.ca_file];
@@ -202,7 +210,7 @@ impl RedisStore {
         }
         certificates
             .check()
-            .map_err(|error| usage(format!("--redis-ca, --redis-client-cert: {error}")))?;
+            .map_err(|error| usage(format!("{files_option}: {error}")))?;
 
         Ok(certificates)
     }

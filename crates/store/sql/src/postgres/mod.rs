@@ -33,7 +33,6 @@ pub use self::connector::Connector;
 pub use self::inspection::Inspection;
 use self::monitor::{Findings, Monitor};
 pub use self::server::{PASSWORD, Postgres};
-pub use self::session::is_refused_login;
 use self::session::{Failure, Parameter, Session};
 use self::size::Files;
 use self::stalls::HIDDEN_ACTIVITY;

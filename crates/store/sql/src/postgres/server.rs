@@ -22,6 +22,8 @@ pub struct Postgres {
     variables_of_libpq: Vec<&'static str>,
     /// The file is read for each connection, so that a new password needs no restart.
     pub password_file: Option<PathBuf>,
+    /// What messages call the option that names that file.
+    pub password_option: &'static str,
 }
 
 impl Postgres {
@@ -66,6 +68,7 @@ impl Postgres {
             tls,
             variables_of_libpq,
             password_file: None,
+            password_option: "--store-password-file",
         })
     }
 

@@ -72,7 +72,7 @@ impl Session {
             .build()
             .map_err(|error| Error::unavailable(format!("{name}: {error}")))?;
         let (client, connection) = connect(&runtime, &name, timeout, &hosts, &tls)
-            .map_err(|error| with_password_flaw(error, server, &hosts))?;
+            .map_err(|error| with_login_advice(error, server, &hosts))?;
 
         let was_warned = Arc::new(AtomicBool::new(false));
         runtime.spawn(drive(connection, Arc::clone(&was_warned)));
@@ -211,26 +211,21 @@ fn connect(
     Err(failure)
 }
 
-/// Adds to the error of a refused login what seems wrong with the password.
-fn with_password_flaw(mut error: Error, server: &Postgres, hosts: &[Config]) -> Error {
-    let password = hosts.first().and_then(Config::get_password);
+/// Adds to the error of a refused login where the password is set, and what seems wrong with it.
+fn with_login_advice(mut error: Error, server: &Postgres, hosts: &[Config]) -> Error {
+    if !error.is_refused_login {
+        return error;
+    }
+    let option = server.password_option;
+    error.message += &format!(": check the user, and {PASSWORD} or {option}");
 
-    if is_refused_login(&error)
-        && let Some(password) = password.map(String::from_utf8_lossy)
+    let password = hosts.first().and_then(Config::get_password);
+    if let Some(password) = password.map(String::from_utf8_lossy)
         && let Some(flaw) = password_flaw(&password, server.password_file.as_deref())
     {
-        error.message = format!("{}: {flaw}", error.message);
+        error.message += &format!(": {flaw}");
     }
     error
-}
-
-/// Whether the server has refused the user or the password. PgBouncer says so only in words.
-pub fn is_refused_login(error: &Error) -> bool {
-    error.message.contains(&login_advice()) || error.message.contains("authentication failed")
-}
-
-fn login_advice() -> String {
-    format!(": check the user, and {PASSWORD} or --store-password-file")
 }
 
 /// An equal share of `time` for each of several attempts.
@@ -347,7 +342,14 @@ fn convert_error(name: &str, error: &tokio_postgres::Error) -> Error {
         ErrorKind::Unavailable
     };
     let advice = advice(error, &said);
-    Error::new(kind, format!("{name}: {said}{advice}"))
+    // The driver has no type for a missing password, and PgBouncer refuses only in words.
+    let is_refused_login = error.code() == Some(&SqlState::INVALID_PASSWORD)
+        || said.contains("password missing")
+        || said.contains("authentication failed");
+    Error {
+        is_refused_login,
+        ..Error::new(kind, format!("{name}: {said}{advice}"))
+    }
 }
 
 const HOW_TO_SIGN: &str = "with your files and the server's name, or with IP:ADDRESS in place of DNS:NAME: \
@@ -356,15 +358,12 @@ const HOW_TO_SIGN: &str = "with your files and the server's name, or with IP:ADD
 
 /// What follows the message of an error with a known cause. It is empty for any other.
 ///
-/// The driver has no type for a missing password or a server without TLS, so only what it has
-/// `said` tells these.
+/// The driver has no type for a server without TLS, so only what it has `said` tells that.
 fn advice(error: &tokio_postgres::Error, said: &str) -> String {
     let state = error.code();
     let fault = TlsFault::from_error(error);
 
-    if state == Some(&SqlState::INVALID_PASSWORD) || said.contains("password missing") {
-        login_advice()
-    } else if state == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+    if state == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
         ": give the address of the primary".to_owned()
     } else if fault == Some(TlsFault::UnsupportedVersion) {
         format!(

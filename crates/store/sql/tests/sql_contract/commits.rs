@@ -27,6 +27,7 @@ fn failure(kind: ErrorKind) -> Swapped {
     Err(Error {
         kind,
         message: String::new(),
+        is_refused_login: false,
     })
 }
 

@@ -2,7 +2,6 @@
 
 mod claims;
 pub mod private;
-mod routing_headers;
 mod section;
 mod store;
 
@@ -13,13 +12,13 @@ use envoy_templates::starter::{Caller, Preamble};
 use envoy_yaml::File;
 use idempotency::config::Config;
 use idempotency_add_filter::{CoveredRoutes, Survey};
+use idempotency_protect::own::{insertion_error, routing_headers};
 
 use self::store::Demand;
 use super::draft::Draft;
 use super::recipe::Rules;
 use super::{Args, missing_scope};
 use crate::exit::Failure;
-use crate::generated::insertion;
 use crate::output::Output;
 
 /// Drafts the file for the user's `bootstrap`, and applies the options to the recipes' `rules`.
@@ -80,7 +79,7 @@ pub fn check_routes(
 ) -> Result<Vec<String>, Failure> {
     let file = File::read(bootstrap)?;
     let routes = CoveredRoutes::from_file(&file, &args.listener, config)
-        .map_err(|error| insertion::failure(error, &file.name))?;
+        .map_err(|error| insertion_error(error, &file.name))?;
 
     if routes.has_token_beside_credential {
         return Err(claims::credential_refusal(bootstrap));
@@ -109,7 +108,7 @@ fn read(args: &Args, bootstrap: &Path) -> Result<Survey, Failure> {
         )));
     }
 
-    Survey::from_file(&file, &args.listener).map_err(|error| insertion::failure(error, name))
+    Survey::from_file(&file, &args.listener).map_err(|error| insertion_error(error, name).into())
 }
 
 fn preamble(

@@ -10,11 +10,11 @@ use envoy_templates::admin_address::AdminAddress;
 use envoy_templates::starter::RunSetting;
 use envoy_yaml::Node;
 use idempotency_console::Token;
+use idempotency_protect::folder::token::command_to_create;
 use serde_json::json;
 
 use crate::config_file::NAME;
 use crate::exit::Failure;
-use crate::last_output::token::command_to_create;
 
 const SOCKET: &str = "admin.sock";
 const TOKEN_SETTING: &str = "store_token_file";

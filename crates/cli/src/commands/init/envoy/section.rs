@@ -4,11 +4,11 @@ use std::path::Path;
 
 use envoy_templates::starter::RunSetting;
 use idempotency_add_filter::{Admin, Survey};
+use idempotency_protect::folder::ownership::unused_output_name;
 use serde_json::json;
 
 use super::private;
 use crate::commands::init::Args;
-use crate::last_output::ownership::unused_output_name;
 
 /// What `protect` reads and writes.
 pub fn files(args: &Args, bootstrap: &Path) -> Vec<RunSetting> {

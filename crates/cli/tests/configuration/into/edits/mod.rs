@@ -252,10 +252,14 @@ async fn differences_from_dump(fleet: &Fleet) -> Vec<String> {
     let file = envoy_yaml::File::read(&folder.path().join("envoy.json")).unwrap();
     let dump = folder.path().join("dump.json");
 
-    let comments = idempotency_check::ChangeComments::Apply;
-    let comparison =
-        idempotency_check::compare_file(file, &[dump], &[], comments, &mut |_, _| None).unwrap();
-    let findings = comparison.findings.iter();
+    let baseline = idempotency_protect::commands::snippet::Baseline {
+        replaced: None,
+        against: &[dump],
+        allow: &[],
+    };
+    let compared =
+        idempotency_protect::commands::snippet::compare(baseline, &file.lossy_text(), Vec::new());
+    let findings = compared.unwrap().0.findings().into_iter();
     findings
         .map(|finding| format!("against the dump: {}: {}", finding.path, finding.message))
         .collect()

@@ -1,7 +1,5 @@
 //! What both kinds check at their start, and how they wait for Envoy.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use testkit::envoy::binary;
@@ -49,8 +47,7 @@ async fn a_starting_envoy_is_not_ready_and_a_stop_drains_it_once_it_is_live() {
         let (shop, redis) = new_shop().await;
         let barrier = shop.service.hold("/payments/held");
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let envoy = shop.folder.0.put("envoy", SLOW_ENVOY);
-        fs::set_permissions(&envoy, Permissions::from_mode(0o755)).unwrap();
+        let envoy = shop.folder.0.put_program("envoy", SLOW_ENVOY);
 
         let mut command = kind.command(&shop, &redis);
         command

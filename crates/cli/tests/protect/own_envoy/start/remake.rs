@@ -139,8 +139,7 @@ async fn an_output_that_only_the_starting_envoy_rejects_gives_way_to_the_last_on
     let output = shop.folder.text("protected.yaml");
     shop.folder.edit(ENVOY, SEARCH, SEARCH_WITH_HOST);
 
-    let envoy = shop.folder.0.put("envoy", LENIENT_ENVOY);
-    fs::set_permissions(&envoy, fs::Permissions::from_mode(0o755)).unwrap();
+    let envoy = shop.folder.0.put_program("envoy", LENIENT_ENVOY);
     // The second start needs this port again.
     let probes = Port::new();
     let mut command = shop.command(&[&format!("--admin-listen={}", probes.addr())]);

@@ -15,6 +15,9 @@ route_config:
   name: ingress
   virtual_hosts: &payments_hosts
   {{ host|indent(2) }}
+{%- when Self::Table(table) -%}
+route_config:
+  {{ table|indent(2) }}
 {%- when Self::Copied -%}
 {%- when Self::Alias -%}
 route_config:

@@ -21,35 +21,13 @@ use idempotency::config::{Config, Rule, shown};
 
 pub use self::deployment::{Deployment, plugin_name};
 pub use self::rule::key_headers;
+pub use crate::change_kind::ChangeKind;
 
 /// A configuration, before or after the change.
 #[derive(Clone, Copy)]
 pub struct Version<'a> {
     pub config: &'a Config,
     pub deployment: &'a Deployment,
-}
-
-/// What has changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ChangeKind {
-    Store,
-    /// New records are in a format that needs more permissions in Redis.
-    Format,
-    Scope,
-    Namespace,
-    Key,
-    Fingerprint,
-    HashKey,
-    SealKey,
-    /// Requests are no longer enforced.
-    Coverage,
-    /// Requests that were accepted may be refused.
-    Limit,
-    /// A record no longer prevents a second execution in every case.
-    Policy,
-    Route,
-    /// The comparison gave up.
-    Unknown,
 }
 
 /// A change by which retries of earlier requests fare worse.

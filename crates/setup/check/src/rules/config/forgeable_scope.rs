@@ -73,7 +73,13 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
 
         let span = filter.plugin.span_at(&format!("rules[{index}].scope"));
         let at = (filter.path.as_str(), span);
-        report.warn_or_stop(!is_local, Code::ScopeForgeable, at, message, advice);
+        report.warn_or_stop(
+            !is_local,
+            (Code::ScopeForgeable, header.clone()),
+            at,
+            message,
+            advice,
+        );
     }
 }
 
@@ -229,6 +235,7 @@ pub fn check_public_address(
         };
         warnings.stop(
             Code::ScopeForgeable,
+            &header,
             ".scope",
             format!("every client that reaches {listen} can set {header}, and pose as another caller"),
             &format!(

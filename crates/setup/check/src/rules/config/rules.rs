@@ -175,10 +175,15 @@ impl RuleWarnings<'_> {
     }
 
     /// Adds a warning that stops a set-up until the user accepts it.
-    pub fn stop(&mut self, code: Code, field: &str, message: String, advice: &str) {
+    pub fn stop(&mut self, code: Code, subject: &str, field: &str, message: String, advice: &str) {
         let (path, span) = self.place(field);
-        self.report
-            .warn_or_stop(true, code, (&path, span), message, advice.to_owned());
+        self.report.warn_or_stop(
+            true,
+            (code, subject.to_owned()),
+            (&path, span),
+            message,
+            advice.to_owned(),
+        );
     }
 
     fn note(&mut self, code: Code, field: &str, message: String, advice: &str) {

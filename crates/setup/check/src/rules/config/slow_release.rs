@@ -31,7 +31,13 @@ pub fn check(filter: &Filter, config: &Config, report: &mut Report) {
             index,
             report,
         };
-        warnings.stop(Code::SlowRelease, ".release_statuses", message, &advice);
+        warnings.stop(
+            Code::SlowRelease,
+            &rule.name,
+            ".release_statuses",
+            message,
+            &advice,
+        );
     }
 }
 

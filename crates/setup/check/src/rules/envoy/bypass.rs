@@ -136,7 +136,18 @@ fn report_manager(
         listener.title()
     );
     let at = (manager.path(), manager.span());
-    report.warn_or_stop(true, Code::Bypassed, at, message, ADVICE.to_owned());
+    let subject = format!(
+        "chain {} {}",
+        listener.title(),
+        shared.map_or("", String::as_str)
+    );
+    report.warn_or_stop(
+        true,
+        (Code::Bypassed, subject),
+        at,
+        message,
+        ADVICE.to_owned(),
+    );
     true
 }
 
@@ -157,7 +168,14 @@ fn report_tcp_proxy(listener: Listener<'_>, protected: &Backends, report: &mut R
     let advice = "give this listener an HTTP connection manager with the filter, or keep covered \
         requests out of it";
     let at = (listener.path(), span);
-    report.warn_or_stop(true, Code::Bypassed, at, message, advice.to_owned());
+    let subject = format!("tcp {} {cluster}", listener.title());
+    report.warn_or_stop(
+        true,
+        (Code::Bypassed, subject),
+        at,
+        message,
+        advice.to_owned(),
+    );
     true
 }
 

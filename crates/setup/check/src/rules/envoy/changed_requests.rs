@@ -94,7 +94,15 @@ fn check_filter(
         harm.advice()
     };
     let at = (manager.path(), effects.filter.span());
-    report.warn_or_stop(harm.runs_again(), Code::RequestChanged, at, message, advice);
+    let is_certain = change == Change::Written;
+    let subject = format!("{} {is_certain} {}", effects.name(), names.join(" "));
+    report.warn_or_stop(
+        harm.runs_again(),
+        (Code::RequestChanged, subject),
+        at,
+        message,
+        advice,
+    );
 }
 
 fn changed_inputs(effects: &Effects<'_>, config: &Config) -> Vec<ChangedInput> {
@@ -227,7 +235,13 @@ fn warn_of_early_change(action: &str, header: &str, at: (&str, Span), report: &m
     );
 
     let advice = Harm::OtherKey.advice();
-    report.warn_or_stop(true, Code::RequestChanged, at, message, advice);
+    report.warn_or_stop(
+        true,
+        (Code::RequestChanged, header.to_owned()),
+        at,
+        message,
+        advice,
+    );
 }
 
 impl Harm {

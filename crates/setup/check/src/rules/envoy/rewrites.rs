@@ -45,7 +45,7 @@ pub fn check(
                 if let Some(path) = uncovered_path(manifest, visited, host_routes, rule, config) {
                     report.warn_or_stop(
                         true,
-                        Code::Bypassed,
+                        (Code::Bypassed, format!("rewrite {path} {}", rule.name)),
                         (&format!("{}{}", table.path, visited.path), route.span()),
                         format!(
                             "by a rewrite, {path} may be the same path for the service as that of rule {}, but no rule covers \

@@ -4,6 +4,7 @@
 //! A direct execution (`detached_direct`) is sent by the filter straight to the route's cluster,
 //! past later filters and the route's own settings.
 
+use envoy_mesh::entries::{http_rule_may_take, istio_route_may_take};
 use envoy_mesh::gateway::HttpRoute;
 use envoy_mesh::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
 use envoy_mesh::kubernetes::{Resource, ResourceKind as _};
@@ -20,7 +21,6 @@ use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy::client_choices::WITHOUT_PREFIX;
 use crate::rules::envoy::reroute::{self, Rerouting};
-use envoy_mesh::entries::{http_rule_may_take, istio_route_may_take};
 
 const USE_LISTENER: &str = "use \"execution\": \"detached\", whose listener has the routes, or move a header change \
     into a header_mutation filter in front. You can remove it only if no request of this route needs it";

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use envoy_model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Listener};
 use envoy_model::execution::ExecutionTarget;
+use envoy_model::paths::overlap::Overlap;
 use envoy_templates::blocks::covers_custom_method;
 use envoy_templates::max_client_wait;
 use envoy_yaml::{Filter, Host, Manifest, Node, NodeAtPath};
@@ -13,8 +14,6 @@ use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
 
 use super::{context, copies, routes_and_filters};
-use envoy_model::paths::overlap::Overlap;
-
 use crate::codes::Code;
 use crate::report::Report;
 use crate::rules::envoy::routes;

@@ -9,6 +9,15 @@ use crate::report::Report;
 /// Reports Redis credentials that begin with a byte order mark or end with a newline. It reads the
 /// files and environment variables that they name on this machine.
 pub fn check(set: &Set, group: &Group, report: &mut Report) {
+    let mut configs = group
+        .manifest
+        .filters
+        .iter()
+        .filter_map(|filter| idempotency::config::load(&filter.plugin.json).ok());
+    if !configs.any(|config| config.redis().is_some()) {
+        return;
+    }
+
     for cluster in Cluster::all(&group.manifest) {
         let Some(file) = set.files.get(group.holder(cluster.path(), Span::NONE)) else {
             continue;

@@ -7,11 +7,12 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use envoy_yaml::File;
-use idempotency_check::{ChangeComments, Code, compare_file, findings};
+use idempotency_check::{Code, findings};
 use serde_json::{Value, json};
 
 use super::listeners::{bootstrap_with_rules, lua, route, routes, sets};
 use crate::Scratch;
+use crate::harness::{Check, compare_generated};
 use crate::matcher::{both, skip_if, when};
 
 #[global_allocator]
@@ -67,15 +68,7 @@ fn allocations(count: usize, matcher: Matcher) -> usize {
     };
 
     let before = ALLOCATIONS.get();
-    let comparison = compare_file(
-        new,
-        &[old.into()],
-        &[],
-        ChangeComments::Apply,
-        &mut |_, _| None,
-    )
-    .unwrap();
-    assert!(comparison.findings.len() >= count);
+    assert!(compare_generated(&new, old.into()).len() >= count);
 
     ALLOCATIONS.get() - before
 }
@@ -221,17 +214,17 @@ spec:
 "
         )
     });
-    let file = File {
-        name: "mesh.yaml".to_owned(),
-        bytes: resources.collect::<String>().into_bytes(),
-    };
+    let scratch = Scratch::new();
+    let check = Check::new([scratch.put("mesh.yaml", &resources.collect::<String>())]);
 
     let before = ALLOCATIONS.get();
-    let mut found = findings(file).unwrap();
+    let report = check.run_json().out;
     let allocations = ALLOCATIONS.get() - before;
 
-    found.retain(|finding| finding.code == Code::RouteRetries);
-    assert_eq!(found.len(), services);
+    assert_eq!(
+        report.matches(r#""code": "route-retries""#).count(),
+        services
+    );
     allocations
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use envoy_yaml::File;
-use idempotency_check::{ChangeComments, Code, compare_file, findings};
+use idempotency_check::{Code, findings};
 use testkit::files::{project, read};
 
 use super::summary;
@@ -94,8 +94,8 @@ fn generated(output: &Path, filter: &str) -> File {
 /// The comparison of `envoy-snippet` and `protect`.
 fn compare_generated(new: File, old: PathBuf) -> Vec<Code> {
     enter_project_root();
-    let found = compare_file(new, &[old], &[], ChangeComments::Apply, &mut |_, _| None).unwrap();
-    let mut codes: Vec<_> = found.findings.iter().map(|finding| finding.code).collect();
+    let found = crate::harness::compare_generated(&new, old);
+    let mut codes: Vec<_> = found.iter().map(|finding| finding.code).collect();
     codes.dedup();
     codes
 }
@@ -107,7 +107,7 @@ fn a_stale_copy_beside_a_generated_file_hides_no_change() {
 
     let new = generated(&new.path().join(BOOTSTRAP), FILTER);
     let found = compare_generated(new, old.path().join(BOOTSTRAP));
-    assert_eq!(found, [Code::ChangedScope, Code::NotCompared]);
+    assert_eq!(found, [Code::NotCompared, Code::ChangedScope]);
 }
 
 #[test]

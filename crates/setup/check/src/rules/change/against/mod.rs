@@ -18,7 +18,7 @@ use super::{Change, ChangeKind, Deployment, Version, listener, route_choices};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
 use crate::rules::change;
-use crate::run_store::{CompareRunStores, RunFile, RunStoreChange};
+use crate::run_store::{RunStoreChange, RunStores};
 
 /// A filter in the old files or in the new ones.
 struct Instance<'a> {
@@ -66,12 +66,7 @@ pub fn read(
 
 /// Pairs the old filters with the new ones, and reports the changes in each pair and each filter
 /// without a partner. `reports` has one report for each group of `new`.
-pub fn check(
-    new: &Set,
-    old: &Set,
-    compare_run_stores: Option<CompareRunStores>,
-    reports: &mut [Report],
-) {
+pub fn check(new: &Set, old: &Set, run_stores: &RunStores, reports: &mut [Report]) {
     let old = instances(old);
     let mut removed = report_removals(new, &old, reports);
     let new = instances(new);
@@ -82,8 +77,8 @@ pub fn check(
             && let Some(new) = new.get(pair.new)
             && let Some(report) = reports.get_mut(new.group)
         {
-            let run_store =
-                compare_run_stores.and_then(|compare| compare(as_run_file(old), as_run_file(new)));
+            let files = (old.file.to_owned(), new.file.to_owned());
+            let run_store = run_stores.get(&files).copied();
             report_changes(old, new, run_store, report);
         }
     }
@@ -524,35 +519,10 @@ fn to_finding(change: Change, filter: &Filter, config: &Config) -> Finding {
     };
 
     let at = (location.as_str(), span);
-    let mut finding = Finding::new(severity, finding_code(kind), at, message, advice);
+    let mut finding = Finding::new(severity, kind.code(), at, message, advice);
+    finding.change = Some(kind);
     finding.rule = rule
         .and_then(|index| config.rules.get(index))
         .map(|rule| rule.name.clone());
     finding
-}
-
-/// The input of `CompareRunStores`, which compares the stores in two files of `idempotency run`.
-fn as_run_file<'a>(instance: &Instance<'a>) -> RunFile<'a> {
-    RunFile {
-        name: instance.file,
-        plugin: &instance.filter.plugin,
-    }
-}
-
-/// The code under which a change of this kind is reported.
-pub const fn finding_code(kind: ChangeKind) -> Code {
-    match kind {
-        ChangeKind::Store => Code::ChangedStore,
-        ChangeKind::Format => Code::ChangedFormat,
-        ChangeKind::Scope => Code::ChangedScope,
-        ChangeKind::Namespace => Code::ChangedNamespace,
-        ChangeKind::Key => Code::ChangedKey,
-        ChangeKind::Fingerprint => Code::ChangedFingerprint,
-        ChangeKind::HashKey | ChangeKind::SealKey => Code::ChangedProtect,
-        ChangeKind::Coverage => Code::ChangedCoverage,
-        ChangeKind::Limit => Code::ChangedLimit,
-        ChangeKind::Policy => Code::ChangedPolicy,
-        ChangeKind::Route => Code::ChangedRoute,
-        ChangeKind::Unknown => Code::NotCompared,
-    }
 }

@@ -34,27 +34,26 @@ pub fn check(new: &Set, old: &Set, old_paths: &HashSet<PathBuf>, reports: &mut [
 
     if let Some(report) = reports.first_mut() {
         // `unread-file` already names those that the new files lack too.
-        for name in &unread_names(old) - &unread_names(new) {
-            let message = format!(
-                "the old configuration's {name} can't be read, so it is not checked for unsafe changes"
-            );
-            let advice = format!(
-                "run this command in a folder above both configurations, or {GIVE_OLD_FILES}"
-            );
-            report.warn(Code::NotCompared, ("", Span::NONE), message, advice);
-        }
+        let advice =
+            format!("run this command in a folder above both configurations, or {GIVE_OLD_FILES}");
+        warn_of_unread("old", old, new, &advice, report);
     }
 }
 
 /// For a generated file, whose comparison has no `unread-file`. Its xDS files may lie only beside the
 /// file that it was generated from.
 pub fn check_unread_new(new: &Set, old: &Set, report: &mut Report) {
-    for name in &unread_names(new) - &unread_names(old) {
+    let advice = "run this command in the new configuration's own folder, or write the result \
+        there with --output";
+    warn_of_unread("new", new, old, advice, report);
+}
+
+/// Warns of each xDS file that only the `set` of this `version` can't read.
+fn warn_of_unread(version: &str, set: &Set, other: &Set, advice: &str, report: &mut Report) {
+    for name in &unread_names(set) - &unread_names(other) {
         let message = format!(
-            "the new configuration's {name} can't be read, so it is not checked for unsafe changes"
+            "the {version} configuration's {name} can't be read, so it is not checked for unsafe changes"
         );
-        let advice = "run this command in the new configuration's own folder, or write the result \
-            there with --output";
         report.warn(Code::NotCompared, ("", Span::NONE), message, advice);
     }
 }

@@ -1,0 +1,139 @@
+//! `idempotency protect`, for the user's own bootstrap.
+
+use idempotency_check::Finding;
+
+use super::inputs::Inputs;
+use crate::decide::{Next, Verdict, Way, decide};
+use crate::error::Error;
+use crate::history::{Earlier, Origin};
+use crate::journal::{self, Note, Service};
+use crate::noted::{Noted, key_prefix};
+use crate::protected::Protected;
+use crate::running::{Deployed, Reload};
+use crate::store::Probe;
+
+/// What `protect` has found and done.
+pub struct Protection<'a> {
+    pub next: Protected,
+    pub verdict: Verdict,
+    pub deployed: Deployed,
+    pub probe: Probe<'a>,
+    /// The store's findings that the user has not accepted.
+    pub store_findings: Vec<Finding>,
+    /// What could not be compared.
+    pub notes: Vec<String>,
+    /// `None` if no `run` was asked, or none has answered.
+    pub reload: Option<Reload>,
+}
+
+/// What the store says of earlier configurations.
+#[derive(Default)]
+struct Answers {
+    noted: Vec<Noted>,
+    was_served: Option<bool>,
+    notes: Vec<String>,
+}
+
+/// Plans the output. If it may go live, writes it, and has each `run` of the folder apply it.
+pub fn protect<'a>(inputs: &mut Inputs<'a>, is_offline: bool) -> Result<Protection<'a>, Error> {
+    let mut next = inputs.plan()?;
+    let deployed = Deployed::find(inputs.section, &inputs.files, &next, is_offline);
+
+    let mut probe = Probe::new(inputs.section, &inputs.settings.plugin)?;
+    let asked = (!is_offline).then(|| ask_store(&mut probe, inputs, &next));
+    let (answers, store_error) = match asked.transpose() {
+        Ok(answers) => (answers.unwrap_or_default(), None),
+        Err(error) => (Answers::default(), Some(error)),
+    };
+    next.findings.extend_from_slice(&probe.findings);
+
+    let dump = deployed.dump(inputs.files.last.as_ref())?;
+    // A store that fails has its own error.
+    let mut history = inputs.history(answers.was_served.or(store_error.as_ref().map(|_| true)));
+    history.noted = answers.noted;
+    history.doubts.extend(deployed.other_store(&next));
+    history
+        .files
+        .extend(dump.iter().map(|(address, tree)| Earlier {
+            tree,
+            origin: Origin::Envoy(address),
+        }));
+
+    let planned = Next::Planned(&next);
+    let verdict = decide(Way::Protect, None, planned, &history, &inputs.accepted);
+    // An unsafe change matters more, and may be why the store fails.
+    let is_unsafe = verdict
+        .refusals()
+        .iter()
+        .any(|refusal| !refusal.needs_acceptance);
+    if let Some(error) = store_error.filter(|_| !is_unsafe) {
+        return Err(error);
+    }
+
+    let mut reload = None;
+    if !verdict.is_refused() {
+        let codes = Some(probe.codes());
+        if !is_offline && codes != inputs.notes.store_findings {
+            inputs.notes.store_findings = codes;
+            next = inputs.plan()?;
+        }
+
+        inputs.files.write(&next.file.bytes)?;
+        if !is_offline {
+            reload = Reload::apply(&inputs.files, &next.file.bytes, &inputs.accepted.flags);
+        }
+    }
+
+    Ok(Protection {
+        store_findings: inputs.accepted.missing_for(probe.findings.clone()),
+        notes: answers.notes,
+        next,
+        verdict,
+        deployed,
+        probe,
+        reload,
+    })
+}
+
+fn ask_store(
+    probe: &mut Probe<'_>,
+    inputs: &Inputs<'_>,
+    next: &Protected,
+) -> Result<Answers, Error> {
+    let config = &next.settings.config;
+    let last = inputs.files.last.as_ref();
+    let mut answers = Answers::default();
+    probe.ask(config)?;
+
+    // The note is all that is left to compare with if the last output is missing and no Envoy runs.
+    match read_note(inputs, next) {
+        Ok(noted) => answers.noted = noted,
+        Err(why) if last.is_none() => answers.notes.push(format!(
+            "the settings that `run` may have noted in the store can't be read, so a change since then goes \
+             unnoticed: {why}"
+        )),
+        Err(_) => {}
+    }
+
+    if let Some(last) = last.filter(|last| last.hides_store()) {
+        let was_served = *answers.was_served.insert(probe.was_served(config)?);
+        answers.notes.extend(was_served.then(|| format!(
+            "{} doesn't say which store the store service uses, so make sure that envoy.store is that store. From now \
+             on, `protect` notices if the store changes",
+            last.file.name
+        )));
+    }
+    Ok(answers)
+}
+
+fn read_note(inputs: &Inputs<'_>, next: &Protected) -> Result<Vec<Noted>, Error> {
+    let Inputs { section, files, .. } = inputs;
+    let config = &next.settings.config;
+    let store = section.store.store(&section.folder)?;
+    let Some((store, prefix)) = store.records(journal::TIMEOUT)?.zip(key_prefix(config)) else {
+        return Ok(Vec::new());
+    };
+
+    let service = Service::of_own_envoy(&files.settings, config);
+    Ok(Note::read(&store, prefix, None)?.noted(&service, &next.settings))
+}

@@ -1,0 +1,52 @@
+//! What a change is compared with, apart from the configuration that is running.
+
+use envoy_yaml::Set;
+use idempotency_check::{Finding, RunStores};
+
+use crate::noted::Noted;
+use crate::protected::Protected;
+
+/// The configurations whose records may still exist.
+#[derive(Default)]
+pub struct History<'a> {
+    pub files: Vec<Earlier<'a>>,
+    /// The filter's settings, as the store or a running `run` remembers them.
+    pub noted: Vec<Noted>,
+    /// What those who have fetched the others could not rule out. An error counts as a certain change.
+    pub doubts: Vec<Finding>,
+    /// How the stores differ that two files of settings name.
+    pub run_stores: RunStores,
+}
+
+/// The files of one such configuration.
+#[derive(Clone, Copy)]
+pub struct Earlier<'a> {
+    pub tree: &'a Set,
+    pub origin: Origin<'a>,
+}
+
+#[derive(Clone, Copy)]
+pub enum Origin<'a> {
+    /// The user has named them, or a generated file replaces them.
+    Named,
+    /// What `protect` has written last. Its own changes and risks were accepted then.
+    LastOutput(&'a Protected),
+    /// The dump of the Envoy at this address.
+    Envoy(&'a str),
+    /// An output that doesn't start. If it `was_live`, a part of it may have taken payments.
+    Failed { was_live: bool },
+}
+
+impl<'a> History<'a> {
+    pub fn last_output(&self) -> Option<&'a Protected> {
+        self.files.iter().find_map(|earlier| match earlier.origin {
+            Origin::LastOutput(last) => Some(last),
+            Origin::Named | Origin::Envoy(_) | Origin::Failed { .. } => None,
+        })
+    }
+
+    /// The last output, and what is `running`.
+    pub(crate) fn latest(&self, running: Option<&'a Protected>) -> Vec<&'a Protected> {
+        self.last_output().into_iter().chain(running).collect()
+    }
+}

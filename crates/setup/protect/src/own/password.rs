@@ -1,0 +1,28 @@
+//! Checks the file with the store's password, which Envoy reads differently than the command.
+
+use idempotency_settings::EnvoySection;
+
+use crate::error::Error;
+use crate::own::link;
+
+/// Fails for a password file that the command could log in with, but Envoy could not. Returns a
+/// warning about a lesser flaw.
+pub fn check_password_file(section: &EnvoySection) -> Result<Option<String>, Error> {
+    let store = &section.store;
+    let Some(written) = store
+        .password_file
+        .as_ref()
+        .filter(|_| store.is_reached_directly())
+    else {
+        return Ok(None);
+    };
+    let file = section.path(written);
+    if !file.is_file() {
+        return Ok(None);
+    }
+
+    match link::describe_line_break(&file) {
+        Some(why) => Err(Error::usage(format!("envoy.store_password_file: {why}"))),
+        None => Ok(link::describe_password_flaw(&file)),
+    }
+}

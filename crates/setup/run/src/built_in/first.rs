@@ -1,0 +1,122 @@
+//! Chooses the configuration with which Envoy starts.
+//!
+//! A start must not take a working gateway down. So if `decide` refuses a change of the settings, the
+//! start falls back to those that were enforced last.
+
+use envoy_templates::run::Run;
+use envoy_yaml::File;
+use idempotency_check::{Finding, how_to_accept};
+use idempotency_protect::built_in::{Options, Rules};
+use idempotency_protect::journal::{Note, Service};
+use idempotency_protect::{
+    Accepted, Bootstrap, History, Next, Protected, Verdict, Way, accepted, decide, plan,
+};
+
+use super::files::Files;
+use crate::Error;
+
+pub struct First<'a> {
+    pub options: &'a Options,
+    pub file: &'a File,
+    pub files: &'a Files<'a>,
+    pub service: &'a Service,
+    pub accepted: &'a Accepted,
+}
+
+pub struct Start {
+    pub protected: Protected,
+    /// What it was planned from.
+    pub envoy: Run,
+    pub rules: Rules,
+}
+
+impl First<'_> {
+    /// `note` is `None` if there is nothing to compare with.
+    pub fn choose(&self, rules: Rules, note: Option<&Note>) -> Result<Start, Error> {
+        let (start, verdict) = self.judge(Way::Start, rules, note)?;
+        if !verdict.is_refused() {
+            return Ok(start);
+        }
+
+        let earlier = note
+            .filter(|_| {
+                verdict
+                    .refusals()
+                    .iter()
+                    .all(|refusal| refusal.code.is_change())
+            })
+            .and_then(|note| note.last_enforced(self.service, &start.protected.settings))
+            .and_then(|earlier| start.rules.fall_back(earlier, self.file, self.options));
+        let Some(earlier) = earlier else {
+            return Err(self.refusal(verdict.refusals().iter()));
+        };
+
+        let (mut fallback, of_fallback) = self.judge(Way::Fallback, earlier, note)?;
+        if of_fallback.is_refused() {
+            // The store's risks come to light only here, and would stop the next start too.
+            let risks = of_fallback
+                .refusals()
+                .iter()
+                .filter(|refusal| !refusal.code.is_change());
+            return Err(self.refusal(verdict.refusals().iter().chain(risks)));
+        }
+        fallback.rules.warnings.push(format!(
+                "Envoy has the settings that were enforced last, and not those of this start, because {}\n  -> undo \
+                 the change. To accept it, start the command once with {}",
+                Vec::from_iter(verdict.refusals().iter().map(Finding::describe)).join("\n"),
+                accepted::flags(verdict.refusals())
+        ));
+        Ok(fallback)
+    }
+
+    fn judge(
+        &self,
+        way: Way,
+        rules: Rules,
+        note: Option<&Note>,
+    ) -> Result<(Start, Verdict), Error> {
+        let envoy = self.files.for_rules(&rules)?;
+        let protected = plan(Bootstrap::BuiltIn {
+            envoy: &envoy,
+            rules: rules.clone(),
+        })?;
+
+        let noted = note.map(|note| note.noted(self.service, &protected.settings));
+        let history = History {
+            noted: noted.unwrap_or_default(),
+            ..History::default()
+        };
+        let verdict = decide(
+            way,
+            None,
+            Next::Planned(&protected),
+            &history,
+            self.accepted,
+        );
+
+        let start = Start {
+            protected,
+            envoy,
+            rules,
+        };
+        Ok((start, verdict))
+    }
+
+    fn refusal<'f>(&self, findings: impl Iterator<Item = &'f Finding>) -> Error {
+        let describe = |finding: &Finding| {
+            let code = finding.code;
+            // Nothing remembers the acceptance of a risk, so the user meets it at the first start.
+            let flag = format!("pass --allow {code} at every start");
+            let acceptance = match self.options.path {
+                _ if code.is_change() => {
+                    format!("to accept this change, start the command once with --allow {code}")
+                }
+                Some(_) => format!("{}, or {flag}", how_to_accept(code, &self.file.name)),
+                None => format!("to accept this, {flag}"),
+            };
+            format!("{}\n  -> {acceptance}", finding.describe())
+        };
+
+        Error::refused(Vec::from_iter(findings.map(describe)).join("\n"))
+    }
+}

@@ -1,0 +1,101 @@
+//! Prepares a start of the user's own Envoy, with the output of `protect`.
+//!
+//! `remake` applies the edits that nobody has run `protect` for. An output that doesn't start gives
+//! way to an earlier one, if `fallback` finds that safe. `launch` has the checks of each attempt.
+
+mod fallback;
+mod launch;
+mod store;
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{self, Path, PathBuf};
+
+use envoy_yaml::File;
+use idempotency_protect::Way;
+use idempotency_protect::folder::LastOutput;
+use idempotency_settings::StoreArgs;
+
+pub use self::store::LOGIN_OPTIONS;
+use crate::event::{Event, Reporter};
+use crate::process::arguments;
+use crate::process::envoy::Envoy;
+use crate::source::{Served, remake};
+use crate::supervisor::{Attempt, StopOptions};
+use crate::{Error, envoy_binary};
+
+/// What the command line says.
+pub struct Options<'a> {
+    pub settings: &'a File,
+    /// They may give this machine's login, but not another store.
+    pub store: &'a StoreArgs,
+    pub min_replicas: Option<u32>,
+    pub admin_listen: Option<SocketAddr>,
+    pub stop: StopOptions,
+    pub envoy_arguments: &'a [OsString],
+    /// The filter as a Wasm module.
+    pub module: &'static [u8],
+}
+
+/// Runs Envoy with the `last` output of the settings, or with one in its place, until it has ended.
+pub fn run(options: &Options<'_>, last: &LastOutput, reporter: &dyn Reporter) -> Result<(), Error> {
+    let settings = options.settings;
+    let warn = |text: String| reporter.event(Event::Warning(&text));
+
+    arguments::for_envoy(&last.path, options.envoy_arguments)?;
+    let envoy = Envoy {
+        binary: envoy_binary::find_installed_first(&|event| reporter.event(event))?,
+        folder: absolute(&Path::new(".").join(&last.folder))?,
+        arguments: options.envoy_arguments.to_vec(),
+        environment: Vec::new(),
+    };
+
+    let served = Served::of(last).other_than(last);
+    let (remark, remade) = remake::apply_edits(Way::Start, settings, last, &envoy, options.module);
+    remark.report(reporter);
+
+    // Each of these gives way to the next if it doesn't start.
+    let mut chosen = remade.as_ref().map_or(last, |remade| &remade.output);
+    let mut undo = remade.as_ref();
+    let earlier_outputs = undo.map(|_| last).into_iter().chain(&served);
+    let name = last.path.display();
+
+    for earlier in earlier_outputs {
+        let mut attempt = Attempt::default();
+        // The check gives Envoy's reason, and takes no payment. A remade output has passed it.
+        let checked = match undo {
+            Some(_) => Ok(()),
+            None => remake::validate(chosen, &chosen.file.file, &envoy),
+        };
+        let ran =
+            checked.and_then(|()| launch::run(options, chosen, &envoy, &mut attempt, reporter));
+        let failure = match ran {
+            Err(failure) if attempt.was_rejected || !attempt.was_live => failure,
+            result => return result,
+        };
+
+        if let Err(why) = fallback::check(options, earlier, chosen, attempt.was_live) {
+            warn(format!(
+                "{name} doesn't start, and the earlier output may be unsafe for retries: {why}"
+            ));
+            return Err(failure);
+        }
+
+        match undo.take() {
+            Some(remade) if remade.undo() => warn(format!(
+                "the earlier {name} is put back, because the new one doesn't start: {failure}"
+            )),
+            Some(_) => return Err(failure),
+            None => warn(format!(
+                "starting the last output that has served, because {name} doesn't start: {failure}\n  \
+                 -> correct your files, and run `idempotency protect`"
+            )),
+        }
+        chosen = earlier;
+    }
+    launch::run(options, chosen, &envoy, &mut Attempt::default(), reporter)
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, Error> {
+    path::absolute(path).map_err(|error| Error::usage(format!("{}: {error}", path.display())))
+}

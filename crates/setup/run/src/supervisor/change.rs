@@ -1,0 +1,386 @@
+//! Applies a change to the running Envoy, if `decide` lets it through.
+
+use std::time::Instant;
+
+use idempotency_check::Code;
+use idempotency_check::change::{advice_to_take_downtime, longest_life};
+use idempotency_protect::control::{Control, Outcome};
+use idempotency_protect::journal::{Configuration, Note};
+use idempotency_protect::split::{Failure, Swap};
+use idempotency_protect::{
+    Accepted, Decision, History, Next, Noted, Obstacle, Protected, Running, Verdict, Way, accepted,
+    decide, key_prefix,
+};
+
+use super::{Interruption, Supervisor};
+use crate::event::Event;
+use crate::narrator::Narrator;
+use crate::process::Unvalidated;
+use crate::source::Source;
+
+/// The filter's settings that Envoy has had, and when their last record expires.
+pub struct Replaced {
+    json: String,
+    end: Option<Instant>,
+}
+
+/// What has become of a change, and what the user should know besides.
+struct Applied {
+    outcome: Outcome,
+    warnings: Vec<String>,
+}
+
+impl Supervisor<'_> {
+    /// Applies the change that `protect`, `SIGHUP` or the watcher has, if there is one.
+    pub(super) fn follow_changes(&mut self) -> Result<(), Interruption> {
+        self.follow_login();
+        if let Some(narrator) = &mut self.narrator {
+            narrator.check_conditions();
+        }
+        self.renew_certificate()?;
+
+        if let Some(mut request) = self.control.as_ref().and_then(Control::take) {
+            let result = self.apply(
+                Way::Protect,
+                std::mem::take(&mut request.output),
+                &request.allow,
+            );
+            if let Ok(applied) = &result {
+                request.warnings.clone_from(&applied.warnings);
+            }
+            request.answer(
+                result
+                    .as_ref()
+                    .map_or(Outcome::Stopping, |applied| applied.outcome.clone()),
+            );
+            result?;
+        } else if let Some((way, content)) = self.take_unattended_change()? {
+            self.apply(way, content, &[])?;
+        }
+
+        self.remove_earlier_routes()
+    }
+
+    /// Nothing watches an output of `protect`. Git can put back an older one.
+    fn take_unattended_change(&mut self) -> Result<Option<(Way, Vec<u8>)>, Interruption> {
+        let has_hangup = self.signals.take_hangup();
+        let way = if has_hangup {
+            Way::Hangup
+        } else {
+            Way::Watcher
+        };
+
+        let content = match &mut self.source {
+            Source::BuiltIn(source) => source.poll(has_hangup),
+            Source::Own(source) if has_hangup => {
+                let hangup = source.hangup(&self.program);
+                let (remark, content) = self.in_background(move || hangup.read_output())?;
+                remark.report(self.reporter);
+                Some(content)
+            }
+            Source::Own(_) => None,
+        };
+
+        Ok(content.and_then(|content| {
+            let content = content
+                .inspect_err(|error| self.report(way, &Outcome::Invalid(error.message.clone())));
+            Some((way, content.ok()?))
+        }))
+    }
+
+    /// Gives Envoy all of a change, or nothing, and reports the result.
+    fn apply(
+        &mut self,
+        way: Way,
+        content: Vec<u8>,
+        allow: &[String],
+    ) -> Result<Applied, Interruption> {
+        let (next, accepted) = match self.source.plan(content, allow) {
+            Ok(planned) => planned,
+            Err(error) => return Ok(self.turn_down(way, Outcome::Invalid(error.message))),
+        };
+        let verdict = self.judge(way, &next, &accepted)?;
+        let warnings = Vec::from_iter(verdict.warnings.iter().map(|warning| warning.describe()));
+
+        let outcome = match verdict.decision {
+            Decision::Refuse(_) => Outcome::Unsafe(self.describe_refusal(way, &verdict)),
+            Decision::Keep => Outcome::Unchanged,
+            // A restart would fail with a configuration that Envoy rejects.
+            Decision::Restart(obstacle) => self
+                .validate(&next)?
+                .unwrap_or_else(|| Outcome::NeedsRestart(obstacle.to_string())),
+            Decision::Swap(swap) => match self.validate(&next)? {
+                Some(outcome) => outcome,
+                None => self.swap_in(swap, &next, &accepted)?,
+            },
+        };
+        if !matches!(outcome, Outcome::Applied | Outcome::Unchanged) {
+            return Ok(self.turn_down(way, outcome));
+        }
+
+        self.serve_next(next);
+        self.report(way, &outcome);
+        // `protect` has printed those about an output itself.
+        if way != Way::Protect || self.narrator.is_some() {
+            warnings.iter().for_each(|warning| self.warn(warning));
+        }
+        self.pass_on_warnings();
+        if let Some((narrator, planned)) =
+            self.narrator.as_mut().zip(self.serving.built_in.as_ref())
+        {
+            narrator.follow(planned.rules.clone());
+        }
+        Ok(Applied { outcome, warnings })
+    }
+
+    /// Fetches the history, and asks `decide`.
+    fn judge(
+        &mut self,
+        way: Way,
+        next: &Protected,
+        accepted: &Accepted,
+    ) -> Result<Verdict, Interruption> {
+        let now = Instant::now();
+        self.replaced
+            .retain(|replaced| replaced.end.is_none_or(|end| end > now));
+        let served = self.replaced.iter().rev();
+
+        let mut history = History::default();
+        history
+            .noted
+            .extend(served.filter_map(|replaced| Noted::served(&replaced.json)));
+        history.noted.extend(self.read_note(next)?);
+
+        let obstacle = self.obstacle();
+        let running = Running {
+            protected: &self.serving,
+            split: match (&obstacle, &self.copy) {
+                (Some(obstacle), _) | (None, Err(obstacle)) => Err(obstacle),
+                (None, Ok(copy)) => Ok(&copy.split),
+            },
+        };
+        Ok(decide(
+            way,
+            Some(running),
+            Next::Planned(next),
+            &history,
+            accepted,
+        ))
+    }
+
+    /// A rule may have been off at the start, which then had nothing to compare. A store that doesn't
+    /// answer refuses nothing, and doesn't delay the way out in an emergency.
+    fn read_note(&mut self, next: &Protected) -> Result<Vec<Noted>, Interruption> {
+        let config = &next.settings.config;
+        let store = self.keeper.as_ref().map(|keeper| keeper.store.clone());
+        let prefix = key_prefix(config).filter(|_| next.is_enforcing());
+        let Some((store, prefix)) = store.zip(prefix.map(str::to_owned)) else {
+            return Ok(Vec::new());
+        };
+
+        let note = self.in_background(move || Note::read(&store, &prefix, None))?;
+        let noted = note.map(|note| note.noted(&self.source.service(config), &next.settings));
+        Ok(noted.unwrap_or_default())
+    }
+
+    /// What has happened beside the configuration, and now keeps Envoy from taking a change.
+    fn obstacle(&self) -> Option<Obstacle> {
+        let folder = self.copy.as_ref().ok().map(|copy| copy.folder.root());
+
+        match folder.filter(|folder| !folder.is_dir()) {
+            Some(folder) => Some(Obstacle::FolderGone(folder.display().to_string())),
+            None => self.modules.have_changed().then_some(Obstacle::Module),
+        }
+    }
+
+    /// Checks what only others can tell. Returns the outcome of a change that doesn't pass.
+    fn validate(&mut self, next: &Protected) -> Result<Option<Outcome>, Interruption> {
+        if let Source::BuiltIn(source) = &self.source {
+            // Its routes are ours, so Envoy needn't check them.
+            let checked = source.check_rights(&self.serving, next);
+            return Ok(checked.err().map(|error| Outcome::Invalid(error.message)));
+        }
+
+        let (envoy, output) = (self.program.clone(), next.file.clone());
+        Ok(match self.in_background(move || envoy.validate(&output))? {
+            Ok(()) => None,
+            Err(Unvalidated::Rejected(why)) => Some(Outcome::Rejected(why)),
+            Err(Unvalidated::Unchecked(error)) => {
+                Some(Outcome::NeedsRestart(format!("`idempotency run` {error}")))
+            }
+        })
+    }
+
+    fn swap_in(
+        &mut self,
+        swap: Swap,
+        next: &Protected,
+        accepted: &Accepted,
+    ) -> Result<Outcome, Interruption> {
+        // The module's file may have been replaced during the validation.
+        if let Some(obstacle) = self.obstacle() {
+            return Ok(Outcome::NeedsRestart(obstacle.to_string()));
+        }
+
+        // Payments can begin under the new rules from the first step on, whatever comes of the rest.
+        self.stop_limit = self.stop_limit.max(next.stop_limit());
+        self.request_time = self.request_time.max(next.request_time());
+        if let Some(narrator) = &mut self.narrator {
+            narrator.hold_log();
+        }
+
+        let result = self.swap(swap);
+        if let Ok(copy) = &mut self.copy {
+            copy.keep_earlier_routes(next);
+        }
+        if matches!(result, Ok(Ok(()) | Err(Failure::Unknown(_))) | Err(_)) {
+            self.note(next, accepted.changes());
+        }
+
+        let Err(failure) = result? else {
+            self.wait_for_keeper()?;
+            return Ok(Outcome::Applied);
+        };
+        // The reason is in the log, which arrives by another way.
+        self.tick()?;
+        let log = self
+            .narrator
+            .as_mut()
+            .map(Narrator::take_held_log)
+            .unwrap_or_default();
+
+        Ok(match failure {
+            Failure::Draining => Outcome::Draining,
+            Failure::Rejected(why) => Outcome::Rejected(why + &log),
+            Failure::Impossible(why) => Outcome::NeedsRestart(why),
+            Failure::Unknown(why) => {
+                self.copy = Err(Obstacle::UnknownResult(why.clone()));
+                Outcome::Failed(why + &log)
+            }
+        })
+    }
+
+    /// Has the store's note say that `protected` writes the records from now on.
+    pub(super) fn note(&self, protected: &Protected, accepted: Vec<Code>) {
+        let settings = &protected.settings;
+
+        if let Some(keeper) = &self.keeper {
+            let configuration =
+                Configuration::new(&settings.json, &settings.config, self.request_time);
+            keeper.follow(
+                self.source.service(&settings.config),
+                configuration,
+                accepted,
+            );
+        }
+    }
+
+    fn serve_next(&mut self, next: Protected) {
+        let old = std::mem::replace(&mut self.serving, next).settings;
+        self.source.follow(&self.serving);
+        self.operators.follow(&self.serving.settings.json);
+
+        if old.json != self.serving.settings.json {
+            let life = longest_life(&old.config).saturating_add(self.request_time);
+            self.replaced.retain(|replaced| replaced.json != old.json);
+            self.replaced.push(Replaced {
+                json: old.json,
+                end: Instant::now().checked_add(life),
+            });
+        }
+    }
+
+    /// If that fails, the routes stay until the next change, and no request takes them.
+    fn remove_earlier_routes(&mut self) -> Result<(), Interruption> {
+        match self
+            .copy
+            .as_mut()
+            .ok()
+            .and_then(|copy| copy.take_due_removal())
+        {
+            Some(swap) => self.swap(swap).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    fn turn_down(&self, way: Way, outcome: Outcome) -> Applied {
+        self.report(way, &outcome);
+
+        let needs_restart = matches!(outcome, Outcome::NeedsRestart(_) | Outcome::Draining);
+        let warnings = Vec::from_iter(self.cost_of_restart().filter(|_| needs_restart));
+        Applied { outcome, warnings }
+    }
+
+    fn cost_of_restart(&self) -> Option<String> {
+        let config = &self.serving.settings.config;
+        let downtime = advice_to_take_downtime(config).filter(|_| config.redis().is_none())?;
+
+        Some(format!(
+            "A restart empties the embedded store, so {downtime}"
+        ))
+    }
+
+    fn describe_refusal(&self, way: Way, verdict: &Verdict) -> String {
+        let undo = "undo the change, since a restart doesn't make it safe. To accept it, run";
+        let flags = accepted::flags(verdict.refusals());
+        let advice = match &self.source {
+            Source::BuiltIn(source) => {
+                let file = shlex::try_quote(source.name).unwrap_or_default();
+                format!("{undo} `idempotency protect {file} {flags}`")
+            }
+            // The output may be an older one than that of the settings.
+            Source::Own(_) if way == Way::Hangup => {
+                "to apply your settings, run `idempotency protect`".to_owned()
+            }
+            Source::Own(_) => format!("{undo} `idempotency protect {flags}`"),
+        };
+
+        format!(
+            "{} may be unsafe for retries of earlier requests: {}\n  -> {advice}",
+            self.source.name(),
+            verdict.describe_refusals()
+        )
+    }
+
+    fn report(&self, way: Way, outcome: &Outcome) {
+        const STAYS: &str = "keeps serving with its earlier configuration";
+        let file = self.source.name();
+        let restart = || match self.cost_of_restart() {
+            Some(cost) => format!("-> restart this command. {cost}"),
+            None => "-> restart this command".to_owned(),
+        };
+
+        let text = match outcome {
+            Outcome::Applied => {
+                let state = self.state();
+                return self.reporter.event(Event::Reloaded { file, state });
+            }
+            Outcome::Unchanged if way != Way::Protect => {
+                return self.reporter.event(Event::Unchanged { file });
+            }
+            Outcome::Unchanged | Outcome::Starting | Outcome::Stopping | Outcome::Denied => return,
+            Outcome::Unsafe(why) | Outcome::Invalid(why) if way == Way::Hangup => {
+                format!("SIGHUP changes nothing, because {why}")
+            }
+            Outcome::Unsafe(why) => format!("Envoy {STAYS}, because {why}"),
+            Outcome::Invalid(why) => {
+                format!("this command refuses the change, and Envoy {STAYS}: {why}")
+            }
+            Outcome::Rejected(why) => format!("Envoy rejects the change, and {STAYS}: {why}"),
+            Outcome::NeedsRestart(why) => {
+                format!("the change isn't live yet, because {why}\n  {}", restart())
+            }
+            Outcome::Draining => {
+                format!(
+                    "the change isn't live yet, because Envoy is being drained\n  {}",
+                    restart()
+                )
+            }
+            Outcome::Failed(why) => format!(
+                "can't tell whether Envoy has the change: {why}\n  {}",
+                restart()
+            ),
+        };
+        self.reporter.event(Event::NotReloaded(&text));
+    }
+}
