@@ -11,6 +11,7 @@ use crate::own::Own;
 use crate::protected::Protected;
 
 /// A bootstrap, with the settings that are to protect it.
+#[allow(clippy::large_enum_variant, reason = "there is one for each change")]
 pub enum Bootstrap<'a> {
     /// The user's own, with the section `envoy`.
     Own(Own<'a>),

@@ -2,6 +2,11 @@
 //!
 //! Reading and writing it takes only commands that the filter needs for records of either format.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a real store answers in real time"
+)]
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -110,7 +110,9 @@ fn judge(way: Way, old: &Protected, next: &Protected, accepted: &Accepted) -> Ve
 
     let next = match way {
         Way::Against | Way::Snippet => Next::Files(&next.tree),
-        _ => Next::Planned(next),
+        Way::Protect | Way::Start | Way::Hangup | Way::Watcher | Way::Fallback => {
+            Next::Planned(next)
+        }
     };
     decide(way, None, next, &history, accepted)
 }
