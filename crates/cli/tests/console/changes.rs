@@ -65,7 +65,7 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
             .submit(&form)
             .await
             .expect(200, "x-card: 4111")
-            .expect(200, "For 1 day,");
+            .expect(200, "For 24h,");
         assert!(preview.part("left-out").ends_with("set-cookie"));
         let back = operator.submit(&preview.form().to("edit")).await.form();
         assert_eq!(back.fields["body"].replace("\r\n", "\n"), body);

@@ -183,6 +183,18 @@ pub fn findings_in(set: &Set) -> Vec<Finding> {
     Outcome::new(set, reports, &[], Comments::OfFile).into_findings()
 }
 
+/// Checks the files and variables with the credentials for Redis, which [`findings_in`] doesn't read.
+pub fn credential_findings(set: &Set) -> Vec<Finding> {
+    let check = |group| {
+        let mut report = Report::default();
+        password::check(set, group, &mut report);
+        report
+    };
+    let reports = set.groups.iter().map(check).collect();
+
+    Outcome::new(set, reports, &[], Comments::OfFile).into_findings()
+}
+
 /// Runs the rules that look at one group of files.
 fn check_group(group: &Group, completed: Option<&LoadedConfig>, check_mesh: CheckMesh) -> Report {
     let manifest = &group.manifest;

@@ -1,8 +1,9 @@
 //! `envoy-snippet --into`: prints a user's bootstrap with the filter.
 
-use envoy_yaml::File;
+use envoy_yaml::{File, Lookup, Set};
 use idempotency_add_filter::{Inserted, Insertion};
 use idempotency_protect::own::insert;
+use idempotency_protect::own::password::check_credentials;
 use serde_json::{Map, json};
 
 use super::args::Args;
@@ -25,6 +26,12 @@ pub fn print(
         warnings,
         ..
     } = insert(file, insertion)?;
+
+    let result = File {
+        name: file.name.clone(),
+        bytes: text.clone().into_bytes(),
+    };
+    check_credentials(&Set::from_file(result, Lookup::Among(insertion.xds_files))?)?;
 
     let delivery = Delivery::new(args, &text)?;
     let mut report = Map::new();

@@ -7,9 +7,8 @@ use envoy_model::envoy::{RETRY_FIELDS, RetryFields};
 use envoy_yaml::{ENVOY_FIELDS, FieldType, spells_field};
 use testkit::files::{files, project, read};
 
-const READERS: [&str; 5] = [
+const READERS: [&str; 4] = [
     "envoy/model",
-    "envoy/mesh",
     "setup/check",
     "setup/check-mesh",
     "setup/add-filter",
@@ -259,6 +258,10 @@ fn sources() -> Vec<Source> {
     for reader in READERS {
         for path in files(crates.join(reader).join("src"), "rs") {
             let name = path.strip_prefix(&crates).unwrap();
+            // Those checks read Istio's fields.
+            if name.starts_with("setup/check-mesh/src/istio") {
+                continue;
+            }
             sources.push(Source {
                 name: name.display().to_string(),
                 code: read(&path),

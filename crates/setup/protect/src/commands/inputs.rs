@@ -63,7 +63,9 @@ impl<'a> Inputs<'a> {
     }
 
     pub fn plan(&self) -> Result<Protected, Error> {
-        self.plan_with_module(self.section.module_for_envoy())
+        let planned = self.plan_with_module(self.section.module_for_envoy())?;
+        password::check_credentials(&planned.tree)?;
+        Ok(planned)
     }
 
     /// Plans the output as it would be if Envoy found the module at this path.

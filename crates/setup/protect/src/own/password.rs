@@ -1,5 +1,7 @@
 //! Checks the file with the store's password, which Envoy reads differently than the command.
 
+use envoy_yaml::Set;
+use idempotency_check::{Severity, credential_findings};
 use idempotency_settings::EnvoySection;
 
 use crate::error::Error;
@@ -25,4 +27,23 @@ pub fn check_password_file(section: &EnvoySection) -> Result<Option<String>, Err
         Some(why) => Err(Error::usage(format!("envoy.store_password_file: {why}"))),
         None => Ok(link::describe_password_flaw(&file)),
     }
+}
+
+/// Fails if Redis would refuse a credential that the generated `output` names.
+pub fn check_credentials(output: &Set) -> Result<(), Error> {
+    let findings = credential_findings(output);
+    let Some(error) = findings
+        .iter()
+        .find(|finding| finding.severity == Severity::Error)
+    else {
+        return Ok(());
+    };
+
+    Err(Error::refused(format!(
+        "{}: {} [{}]\n  -> {}",
+        output.file_name(0),
+        error.message,
+        error.code,
+        error.advice
+    )))
 }

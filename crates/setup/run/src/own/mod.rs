@@ -20,7 +20,8 @@ pub use self::store::LOGIN_OPTIONS;
 use crate::event::{Event, Reporter};
 use crate::process::arguments;
 use crate::process::envoy::Envoy;
-use crate::source::{Served, remake};
+use crate::source::Served;
+use crate::source::remake::{self, Remake};
 use crate::supervisor::{Attempt, StopOptions};
 use crate::{Error, envoy_binary};
 
@@ -51,7 +52,13 @@ pub fn run(options: &Options<'_>, last: &LastOutput, reporter: &dyn Reporter) ->
     };
 
     let served = Served::of(last).other_than(last);
-    let (remark, remade) = remake::apply_edits(Way::Start, settings, last, &envoy, options.module);
+    let with = Remake {
+        envoy: envoy.clone(),
+        module: options.module,
+        store: store::with_login(options.store, last).unwrap_or_default(),
+        served: Vec::new(),
+    };
+    let (remark, remade) = remake::apply_edits(Way::Start, settings, last, &with);
     remark.report(reporter);
 
     // Each of these gives way to the next if it doesn't start.

@@ -7,15 +7,13 @@ use envoy_yaml::File;
 use idempotency_protect::Way;
 use idempotency_protect::folder::{LastOutput, is_not_regular, systemd};
 
-use super::remake::{self, Remark};
+use super::remake::{self, Remake, Remark};
 use crate::Error;
-use crate::process::envoy::Envoy;
 
 pub struct Hangup {
     pub(super) settings: PathBuf,
     pub(super) output: PathBuf,
-    pub(super) envoy: Envoy,
-    pub(super) module: &'static [u8],
+    pub(super) remake: Remake,
 }
 
 impl Hangup {
@@ -45,12 +43,12 @@ impl Hangup {
         let last = LastOutput::read_for(&settings).ok()??;
 
         // After an upgrade, this process is the older version, and must not put its module back.
-        if remake::has_other_module(&settings, self.module) {
+        if remake::has_other_module(&settings, self.remake.module) {
             return Some(Remark::Warning(
                 "the module in the folder is not that of this process, so SIGHUP applies no edit\n  -> restart this command"
                     .to_owned(),
             ));
         }
-        Some(remake::apply_edits(Way::Hangup, &settings, &last, &self.envoy, self.module).0)
+        Some(remake::apply_edits(Way::Hangup, &settings, &last, &self.remake).0)
     }
 }

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use envoy_yaml::File;
 use idempotency_check::check_filled_in;
 use idempotency_protect::Protected;
+use idempotency_records::store::Store;
 
 use super::hangup::Hangup;
+use super::remake::Remake;
 use super::served::Served;
 use crate::Error;
 use crate::process::envoy::Envoy;
@@ -30,12 +32,17 @@ impl Output {
         Protected::read(output)
     }
 
-    pub fn hangup(&self, envoy: &Envoy) -> Hangup {
+    /// `served` has the filter's settings whose records may still exist, and `store` notes more.
+    pub fn hangup(&self, envoy: Envoy, store: Option<Store>, served: Vec<String>) -> Hangup {
         Hangup {
             settings: self.settings.clone(),
             output: self.name.clone().into(),
-            envoy: envoy.clone(),
-            module: self.module,
+            remake: Remake {
+                envoy,
+                module: self.module,
+                store,
+                served,
+            },
         }
     }
 }

@@ -10,8 +10,10 @@ use idempotency_check::check_filled_in;
 use idempotency_protect::commands::Inputs;
 use idempotency_protect::folder::files::Files;
 use idempotency_protect::folder::{LastOutput, systemd};
+use idempotency_protect::journal::{Note, Service};
 use idempotency_protect::notes::has_same_content;
-use idempotency_protect::{Next, Way, decide};
+use idempotency_protect::{Next, Noted, Way, decide, key_prefix};
+use idempotency_records::store::Store;
 use idempotency_settings::{ConfigFile, EnvoySection};
 
 use crate::Error;
@@ -25,6 +27,18 @@ const MODULE: &str = "idempotency.wasm";
 pub struct Remade {
     pub output: LastOutput,
     files: Files,
+}
+
+/// Makes an output again.
+#[derive(Clone)]
+pub struct Remake {
+    pub envoy: Envoy,
+    /// That of this command.
+    pub module: &'static [u8],
+    /// The store of the last output, and the filter's settings that this process has served. The last
+    /// output may enforce nothing, and then has nothing to compare with.
+    pub store: Option<Store>,
+    pub served: Vec<String>,
 }
 
 /// What the user should know of a remake.
@@ -49,12 +63,11 @@ pub fn apply_edits(
     way: Way,
     settings: &File,
     last: &LastOutput,
-    envoy: &Envoy,
-    module: &'static [u8],
+    with: &Remake,
 ) -> (Remark, Option<Remade>) {
     let name = last.path.display();
     let mut changed = last.edited().to_vec();
-    if has_other_module(settings, module) {
+    if has_other_module(settings, with.module) {
         changed.push("the module".to_owned());
     }
 
@@ -68,7 +81,7 @@ pub fn apply_edits(
         several => Some(format!("{} have changed", several.join(" and "))),
     };
 
-    match remake(way, settings, last, envoy, module, cause.is_some()) {
+    match remake(way, settings, last, with, cause.is_some()) {
         Ok(None) => (Remark::None, None),
         Ok(remade) => {
             let cause = cause.as_deref().unwrap_or("its inputs have changed");
@@ -110,10 +123,10 @@ fn remake(
     way: Way,
     settings: &File,
     last: &LastOutput,
-    envoy: &Envoy,
-    module: &'static [u8],
+    with: &Remake,
     is_known_to_differ: bool,
 ) -> Result<Option<Remade>, Error> {
+    let Remake { envoy, module, .. } = with;
     if systemd::credential(&last.path).is_some() {
         return Err(Error::usage("this unit of systemd can't write its folder"));
     }
@@ -130,13 +143,21 @@ fn remake(
         ));
     }
 
-    let verdict = decide(
-        way,
-        None,
-        Next::Planned(&next),
-        &inputs.history(None),
-        &inputs.accepted,
-    );
+    let mut history = inputs.history(None);
+    history
+        .noted
+        .extend(with.served.iter().filter_map(|json| Noted::served(json)));
+    // A store that doesn't answer refuses nothing.
+    let config = &next.settings.config;
+    if let Some((store, prefix)) = with.store.as_ref().zip(key_prefix(config))
+        && next.is_enforcing()
+        && let Ok(note) = Note::read(store, prefix, None)
+    {
+        let service = Service::of_own_envoy(settings.name.as_ref(), config);
+        history.noted.extend(note.noted(&service, &next.settings));
+    }
+
+    let verdict = decide(way, None, Next::Planned(&next), &history, &inputs.accepted);
     if verdict.is_refused() {
         return Err(Error::findings(verdict.describe_refusals()));
     }

@@ -24,6 +24,12 @@ pub struct Replaced {
     end: Option<Instant>,
 }
 
+impl Replaced {
+    fn has_records(&self) -> bool {
+        self.end.is_none_or(|end| end > Instant::now())
+    }
+}
+
 /// What has become of a change, and what the user should know besides.
 struct Applied {
     outcome: Outcome,
@@ -73,7 +79,13 @@ impl Supervisor<'_> {
         let content = match &mut self.source {
             Source::BuiltIn(source) => source.poll(has_hangup),
             Source::Own(source) if has_hangup => {
-                let hangup = source.hangup(&self.program);
+                let store = self.keeper.as_ref().map(|keeper| keeper.store.clone());
+                let served = self
+                    .replaced
+                    .iter()
+                    .filter(|replaced| replaced.has_records());
+                let served = served.map(|replaced| replaced.json.clone()).collect();
+                let hangup = source.hangup(self.program.clone(), store, served);
                 let (remark, content) = self.in_background(move || hangup.read_output())?;
                 remark.report(self.reporter);
                 Some(content)
@@ -115,7 +127,17 @@ impl Supervisor<'_> {
             },
         };
         if !matches!(outcome, Outcome::Applied | Outcome::Unchanged) {
-            return Ok(self.turn_down(way, outcome));
+            let mut applied = self.turn_down(way, outcome);
+            // No output keeps the acceptance for the next start.
+            if next.built_in.is_some() && matches!(applied.outcome, Outcome::NeedsRestart(_)) {
+                let advice = |code| {
+                    format!("if the change needs --allow {code}, pass that to the restart too")
+                };
+                applied
+                    .warnings
+                    .extend(accepted.changes().into_iter().map(advice));
+            }
+            return Ok(applied);
         }
 
         self.serve_next(next);
@@ -140,9 +162,7 @@ impl Supervisor<'_> {
         next: &Protected,
         accepted: &Accepted,
     ) -> Result<Verdict, Interruption> {
-        let now = Instant::now();
-        self.replaced
-            .retain(|replaced| replaced.end.is_none_or(|end| end > now));
+        self.replaced.retain(Replaced::has_records);
         let served = self.replaced.iter().rev();
 
         let mut history = History::default();
@@ -321,7 +341,7 @@ impl Supervisor<'_> {
     }
 
     fn describe_refusal(&self, way: Way, verdict: &Verdict) -> String {
-        let undo = "undo the change, since a restart doesn't make it safe. To accept it, run";
+        let undo = "undo the change. To accept it instead, run";
         let flags = accepted::flags(verdict.refusals());
         let advice = match &self.source {
             Source::BuiltIn(source) => {
@@ -335,8 +355,13 @@ impl Supervisor<'_> {
             Source::Own(_) => format!("{undo} `idempotency protect {flags}`"),
         };
 
+        let urgency = if self.serving.is_enforcing() {
+            ""
+        } else {
+            ". Until then, no rule is enforced, so retries run again"
+        };
         format!(
-            "{} may be unsafe for retries of earlier requests: {}\n  -> {advice}",
+            "{} may be unsafe for retries of earlier requests: {}\n  -> {advice}{urgency}",
             self.source.name(),
             verdict.describe_refusals()
         )

@@ -269,3 +269,34 @@ async fn a_start_warns_of_older_settings_that_came_back_with_their_output() {
         stop(run).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_shadow_mode_neither_sighup_nor_a_start_enforces_another_scope() {
+    let redis = Redis::start().await;
+    let shop = Shop::on_redis(&redis.blocking().url()).await;
+    let run = shop.start(&[]).await;
+    let first = shop.pay("order-1").await;
+    let enforcing = shop.folder.text(SETTINGS);
+
+    shop.folder.edit(SETTINGS, "mode: enforce", "mode: shadow");
+    shop.folder
+        .run("protect --allow changed-coverage")
+        .expect(0, "is live");
+    let output = shop.folder.text("protected.yaml");
+    shop.folder
+        .0
+        .put(SETTINGS, &enforcing.replace("scope: shared", OTHER_SCOPE));
+
+    run.signal(libc::SIGHUP);
+    wait_for_output(&run, KEPT).await;
+    stop(run).await;
+    let run = shop.start(&[]).await;
+    assert!(run.output().contains("[changed-scope]"), "{}", run.output());
+    assert_eq!(shop.folder.text("protected.yaml"), output);
+
+    shop.folder.0.put(SETTINGS, &enforcing);
+    shop.folder.run("protect").expect(0, "is live");
+    assert!(shop.pay("order-1").await.replays(&first));
+    assert_eq!(shop.service.executions_of("order-1"), 1);
+    stop(run).await;
+}
