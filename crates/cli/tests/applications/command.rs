@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::process::Command;
 
-use testkit::cli::Cli;
 use testkit::envoy::binary;
 
 /// The command in `folder`, with nothing of the user's environment.

@@ -192,7 +192,10 @@ async fn an_outage_is_noticed_and_loses_no_form(
     wait_for_text(browser, ".notice", "Nothing was changed").await;
     leave_and_return(browser, "#to-decisions", "#confirm").await;
     browser
-        .assert_shows(".notice", "check the address, and whether Redis runs")
+        .assert_shows(
+            ".notice",
+            "check the address in the console's options, and whether Redis runs",
+        )
         .await;
     looks::check(browser, "try-again").await;
     client.switch_to_window(overview_tab).await.unwrap();

@@ -3,11 +3,9 @@
 //! The rules `payments`, `orders` and `refunds` cover the paths of those names.
 
 use std::net::SocketAddr;
-use std::process::Command;
 
 use serde_json::json;
 use tempfile::NamedTempFile;
-use testkit::cli::Cli;
 use testkit::console::Console;
 use testkit::*;
 

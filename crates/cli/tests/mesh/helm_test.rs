@@ -6,11 +6,10 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use serde_json::{Value, json};
 
-use testkit::cli::Cli;
 use testkit::mesh::{Proxy, Role};
 use testkit::mesh_site::{HOST, Site};
 

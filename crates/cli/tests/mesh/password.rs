@@ -6,7 +6,6 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use testkit::cli::Cli;
 use testkit::mesh::{self, Role};
 use testkit::mesh_site::{Site, payment, secret, workload};
 use testkit::{Postgres, Protocol, Response, StoreService, Wasm, ask, retry_until, unique_key};

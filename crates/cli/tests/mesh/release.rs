@@ -5,11 +5,8 @@
 //! Gateway would, and each proxy is a real Envoy. A `Role` is the kind of proxy. The chart's store
 //! is the store service, here in front of a real Redis.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 
-use testkit::cli::Cli;
 use testkit::mesh::{self, Proxy, Role};
 use testkit::mesh_site::{Site, secret, workload};
 use testkit::store_service::StoreService;

@@ -4,12 +4,9 @@
 //! only if the record has the labels `key` and, unless the scope is shared, `caller`. The examples'
 //! rule `payments` covers `/payments` with the scope `x-account-id`.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use testkit::cli::Cli;
 use testkit::cli::settle::service::{PAID, SECRET, paid};
 use testkit::mesh::{Cluster, Role};
 use testkit::mesh_site::{secret, workload};

@@ -3,10 +3,7 @@
 //!
 //! The cases are YAML's odd corners, such as merge keys (`<<`), repeated keys, tags and numbers.
 
-use std::process::Command;
-
 use serde_json::Value;
-use testkit::cli::Cli;
 
 use crate::dry_run::helm::{output, tool};
 

@@ -1,10 +1,7 @@
 //! What one `helm install` must give on each target (kind of proxy).
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 
-use testkit::cli::Cli;
 use testkit::mesh::{self, Proxy, Role};
 use testkit::mesh_site::{SERVICE, payment, secret, workload};
 use testkit::{Protocol, ask, ask_until_decided, eventually, unique_key};

@@ -1,9 +1,6 @@
 //! The released module runs in a file with today's retry guard, as during a rollout.
 
-use std::process::Command;
-
 use testkit::Envoy;
-use testkit::cli::Cli;
 use testkit::merge::parse_yaml;
 use testkit::retrying_shop::{Guards, RetryingShop};
 use testkit::scratch::Scratch;

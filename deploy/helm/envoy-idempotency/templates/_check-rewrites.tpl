@@ -1,5 +1,5 @@
 {{/*
-Finds the routes that rewrite a path which no rule covers into a covered one, as crates/setup/check/src/rules/mesh/rewrites.rs does.
+Finds the routes that rewrite a path which no rule covers into a covered one, as crates/setup/check-mesh/src/shared/rewrites.rs does.
 The scan's `rewrites` has a mapping for each match of such a route, a dict of:
   resource, backends, method, isPathOnly
   path, isPrefix  the clients' paths

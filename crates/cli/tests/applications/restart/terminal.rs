@@ -3,8 +3,8 @@
 //! Its `systemctl` is a stub that only records the command, such as `restart`. The test then
 //! applies that command to a [`Shop`].
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::fs::{self};
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 

@@ -4,10 +4,7 @@
 //! with the listeners `http` on port 80 and `https` on port 443. Envoy Gateway calls a listener
 //! `default/eg/http`, or `tcp-80` under its newer scheme.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
-use testkit::cli::Cli;
 
 use super::api_server::ApiServer;
 use super::helm::{assert_refused, output};

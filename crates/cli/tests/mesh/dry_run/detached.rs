@@ -3,10 +3,7 @@
 //!
 //! The cases are in detached.txt.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
-use testkit::cli::Cli;
 
 use super::ON_POSTGRES;
 use super::api_server::ApiServer;

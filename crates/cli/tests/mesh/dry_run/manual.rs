@@ -1,9 +1,6 @@
 //! The values that docs/reference/chart.md shows must work as they are.
 
-use std::process::Command;
-
 use serde_json::json;
-use testkit::cli::Cli;
 use testkit::files::{project, read};
 use testkit::merge::parse_yaml;
 use testkit::mesh::Role;

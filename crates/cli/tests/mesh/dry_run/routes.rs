@@ -5,10 +5,7 @@
 //! execution listener forwards a detached request by a route table. The retry guard keeps a route
 //! from retrying a covered request.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
-use testkit::cli::Cli;
 use testkit::deep_merge;
 
 use super::api_server::ApiServer;

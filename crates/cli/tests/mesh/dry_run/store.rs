@@ -2,10 +2,8 @@
 //! tests run its container's command, against a real Redis or PostgreSQL.
 
 use std::net::TcpListener;
-use std::process::Command;
 
 use serde_json::{Value, json};
-use testkit::cli::Cli;
 use testkit::{Postgres, Redis, documents_of};
 
 use super::api_server::ApiServer;

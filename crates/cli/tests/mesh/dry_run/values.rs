@@ -4,10 +4,7 @@
 //! Redis. The example for `istio-gateway` also has the host `payments.example.com`. The chart has a
 //! Job that runs `validate` on the filter's configuration, and a Deployment for the store service.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
-use testkit::cli::Cli;
 use testkit::files::read;
 use testkit::{deep_merge, documents_of};
 
