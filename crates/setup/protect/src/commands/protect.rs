@@ -6,8 +6,8 @@ use super::inputs::Inputs;
 use crate::decide::{Next, Verdict, Way, decide};
 use crate::error::Error;
 use crate::history::{Earlier, Origin};
-use crate::journal::{self, Note, Service};
-use crate::noted::{Noted, key_prefix};
+use crate::journal::{self, Note};
+use crate::noted::Noted;
 use crate::protected::Protected;
 use crate::running::{Deployed, Reload};
 use crate::store::Probe;
@@ -128,12 +128,10 @@ fn ask_store(
 
 fn read_note(inputs: &Inputs<'_>, next: &Protected) -> Result<Vec<Noted>, Error> {
     let Inputs { section, files, .. } = inputs;
-    let config = &next.settings.config;
     let store = section.store.store(&section.folder)?;
-    let Some((store, prefix)) = store.records(journal::TIMEOUT)?.zip(key_prefix(config)) else {
-        return Ok(Vec::new());
-    };
 
-    let service = Service::of_own_envoy(&files.settings, config);
-    Ok(Note::read(&store, prefix, None)?.noted(&service, &next.settings))
+    match store.records(journal::TIMEOUT)? {
+        Some(store) => Note::of_own_envoy(&store, &files.settings, &next.settings),
+        None => Ok(Vec::new()),
+    }
 }

@@ -75,6 +75,20 @@ impl Note {
         )))
     }
 
+    /// Reads what the user's own Envoy must be compared with, if the file `settings` gives it `next`.
+    pub fn of_own_envoy(
+        store: &Store,
+        settings: &Path,
+        next: &Loaded,
+    ) -> Result<Vec<Noted>, Error> {
+        let Some(prefix) = key_prefix(&next.config) else {
+            return Ok(Vec::new());
+        };
+
+        let service = Service::of_own_envoy(settings, &next.config);
+        Ok(Self::read(store, prefix, None)?.noted(&service, next))
+    }
+
     /// Like [`Self::read`], but the same connection also adds to `risks` the ways in which the store
     /// can lose records. It does so even if the note can't be read.
     pub fn read_with_risks(

@@ -70,7 +70,8 @@ pub fn run(
             .store_findings
             .clone_from(&connected.primaries.findings);
     }
-    let (options, redis) = (&options, redis.as_ref());
+    let options = &options;
+    let redis = redis.as_ref();
     let proxy = &options.proxy;
     let probes = proxy.probes.map(Probes::start).transpose()?;
 

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use idempotency_protect::folder::LastOutput;
-use idempotency_protect::journal::{Note, Service};
-use idempotency_protect::{Accepted, Earlier, History, Next, Origin, Way, decide, key_prefix};
+use idempotency_protect::journal::Note;
+use idempotency_protect::{Accepted, Earlier, History, Next, Origin, Way, decide};
 
 use super::{Options, store};
 use crate::Error;
@@ -26,14 +26,9 @@ pub fn check(
     });
 
     // Another host may have served with later settings.
-    let config = &next.settings.config;
-    if let (Ok(Some(store)), Some(prefix)) = (
-        store::with_login(options.store, earlier),
-        key_prefix(config),
-    ) && let Ok(note) = Note::read(&store, prefix, None)
-    {
-        let service = Service::of_own_envoy(Path::new(&options.settings.name), config);
-        history.noted = note.noted(&service, &next.settings);
+    if let Ok(Some(store)) = store::with_login(options.store, earlier) {
+        let settings = Path::new(&options.settings.name);
+        history.noted = Note::of_own_envoy(&store, settings, &next.settings).unwrap_or_default();
     }
 
     let verdict = decide(

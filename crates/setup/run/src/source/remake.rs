@@ -10,9 +10,9 @@ use idempotency_check::check_filled_in;
 use idempotency_protect::commands::Inputs;
 use idempotency_protect::folder::files::Files;
 use idempotency_protect::folder::{LastOutput, systemd};
-use idempotency_protect::journal::{Note, Service};
+use idempotency_protect::journal::Note;
 use idempotency_protect::notes::has_same_content;
-use idempotency_protect::{Next, Noted, Way, decide, key_prefix};
+use idempotency_protect::{Next, Noted, Way, decide};
 use idempotency_records::store::Store;
 use idempotency_settings::{ConfigFile, EnvoySection};
 
@@ -148,13 +148,9 @@ fn remake(
         .noted
         .extend(with.served.iter().filter_map(|json| Noted::served(json)));
     // A store that doesn't answer refuses nothing.
-    let config = &next.settings.config;
-    if let Some((store, prefix)) = with.store.as_ref().zip(key_prefix(config))
-        && next.is_enforcing()
-        && let Ok(note) = Note::read(store, prefix, None)
-    {
-        let service = Service::of_own_envoy(settings.name.as_ref(), config);
-        history.noted.extend(note.noted(&service, &next.settings));
+    if let Some(store) = with.store.as_ref().filter(|_| next.is_enforcing()) {
+        let noted = Note::of_own_envoy(store, settings.name.as_ref(), &next.settings);
+        history.noted.extend(noted.unwrap_or_default());
     }
 
     let verdict = decide(way, None, Next::Planned(&next), &history, &inputs.accepted);

@@ -221,7 +221,8 @@ impl Supervisor<'_> {
             return Ok(checked.err().map(|error| Outcome::Invalid(error.message)));
         }
 
-        let (envoy, output) = (self.program.clone(), next.file.clone());
+        let envoy = self.program.clone();
+        let output = next.file.clone();
         Ok(match self.in_background(move || envoy.validate(&output))? {
             Ok(()) => None,
             Err(Unvalidated::Rejected(why)) => Some(Outcome::Rejected(why)),

@@ -65,8 +65,10 @@ impl Supervisor<'_> {
     /// Reports what the parts beside Envoy have found.
     pub(super) fn pass_on_warnings(&mut self) {
         for Warnings { each, grouped } in self.keeper.iter().flat_map(Keeper::take_warnings) {
-            let (each, grouped) = (&each[..], &grouped[..]);
-            self.reporter.event(Event::Warnings { each, grouped });
+            self.reporter.event(Event::Warnings {
+                each: &each,
+                grouped: &grouped,
+            });
         }
         if let Some(service) = &mut self.store_service {
             service.report(self.reporter);
