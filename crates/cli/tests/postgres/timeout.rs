@@ -132,11 +132,15 @@ async fn reload(running: &Running, folder: &Scratch, more: &str) {
     std::fs::rename(draft, folder.path().join(SETTINGS)).unwrap();
 
     // With `on_store_error: allow`, retries can run again.
-    testkit::cli::run_in(
-        folder.path(),
-        &["protect", SETTINGS, "--allow=changed-policy"],
-    )
-    .expect(0, "");
+    let protect = ["protect", SETTINGS, "--allow=changed-policy", "--json"];
+    let reload = testkit::cli::run_in(folder.path(), &protect)
+        .expect(0, "")
+        .json()["reload"]
+        .take();
+    assert!(
+        reload == "applied" || reload == "unchanged",
+        "{more}: {reload}"
+    );
     poll_until(PATIENCE, "the reload", async || {
         running.events("reloaded").get(before).cloned()
     })

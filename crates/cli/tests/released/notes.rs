@@ -140,7 +140,15 @@ impl RunSetup {
             run.exited().is_some() || run.output().contains(FALLBACK)
         })
         .await;
-        assert!(run.output().contains("[changed-scope]"), "{}", run.output());
+        assert!(run.output().contains("another scope"), "{}", run.output());
+        if !run.output().contains(FALLBACK) {
+            assert_eq!(
+                run.exit_code().await,
+                Some(exit::REFUSED),
+                "{}",
+                run.output()
+            );
+        }
         serving::stop(&mut run, "run", &mut Facts::new()).await;
     }
 
