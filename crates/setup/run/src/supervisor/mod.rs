@@ -9,6 +9,7 @@ mod change;
 mod counters;
 mod drain;
 mod modules;
+mod outcome;
 mod patience;
 mod private_copy;
 mod start;
