@@ -113,6 +113,27 @@ async fn assert_the_restore_of_the_manual_is_safe(
     fixture.assert_replayed(&request, &first).await;
 }
 
+/// `pg_restore` locks the records, and then the clock. A read that waits with the clock in its hand
+/// would make the restore fail with a deadlock.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_waits_for_a_restore_holds_no_table() {
+    const WAITERS: &str = "SELECT pid FROM pg_locks WHERE relation = 'idempotency_v1.records'::regclass AND NOT granted";
+    let postgres = Postgres::start();
+    let fixture = PaymentsFixture::open(&postgres.url()).await;
+    let (request, first) = fixture.first_payment().clone();
+
+    let _restore = postgres.hold("LOCK idempotency_v1.records");
+    assert_eq!(fixture.running.ask(&request).await.status, 503);
+    postgres.wait_for(&format!("EXISTS ({WAITERS})"));
+    let held = postgres.sql(&format!(
+        "SELECT count(*) FROM pg_locks WHERE relation = 'idempotency_v1.clock'::regclass AND pid IN ({WAITERS})"
+    ));
+    assert_eq!(held, "0");
+
+    postgres.release();
+    fixture.assert_replayed(&request, &first).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_clock_table_is_reported_with_a_remedy_that_works() {
     const CAUSE: &str = "idempotency_v1.clock lacks its row";

@@ -50,15 +50,17 @@ const SETTINGS: &str = include_str!("settings.sql");
 const CLOCK: &str = "(SELECT correction FROM idempotency_v1.clock LIMIT 1) AS clock";
 const READ: Select<'_> = Select {
     columns: "version, expires, head, piece, place",
-    joined: "(
+    records: "(
         SELECT place, version, expires, head, piece FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, start, bytes, place),
         LATERAL (SELECT version, expires, head, substr(response, start, bytes) AS piece FROM idempotency_v1.records
             WHERE key = wanted.key OFFSET 0) AS one
-    ) AS found ON true",
+    ) AS found",
+    condition: "true",
 };
 const READ_ONE: Select<'_> = Select {
     columns: "version, expires, head, substr(response, $2, $3)",
-    joined: "idempotency_v1.records ON key = $1",
+    records: "idempotency_v1.records",
+    condition: "key = $1",
 };
 /// `SETTINGS` makes each write wait for these standbys. Without senders, PostgreSQL ignores them.
 const IS_SYNCHRONOUS: &str = "SELECT current_setting('synchronous_standby_names') <> ''
@@ -77,8 +79,9 @@ type Latest = Arc<Mutex<Option<Reading>>>;
 struct Select<'a> {
     /// They follow the two of the time. The second of them is never null in a record.
     columns: &'a str,
-    /// What follows `LEFT JOIN`.
-    joined: &'a str,
+    records: &'a str,
+    /// What follows `ON`.
+    condition: &'a str,
 }
 
 pub struct Connection {
@@ -122,9 +125,15 @@ impl Connection {
         select: &Select<'_>,
         parameters: &[Parameter<'_>],
     ) -> Result<(Vec<tokio_postgres::Row>, Now), Error> {
-        let Select { columns, joined } = select;
+        let Select {
+            columns,
+            records,
+            condition,
+        } = select;
+        // The tables are locked in the order of the text. In any other than that of `pg_restore`, a
+        // restore could fail with a deadlock.
         let statement = format!(
-            "SELECT statement_timestamp(), correction, {columns} FROM {CLOCK} LEFT JOIN {joined}"
+            "SELECT statement_timestamp(), correction, {columns} FROM {records} RIGHT JOIN {CLOCK} ON {condition}"
         );
 
         let asked = Instant::now();
@@ -360,14 +369,15 @@ impl Backend for Connection {
         } else {
             ""
         };
-        let joined = format!(
+        let records = format!(
             "(SELECT key, expires, head FROM idempotency_v1.records WHERE key BETWEEN $1 AND $2 {open} ORDER BY key LIMIT $3)
-            AS found ON true ORDER BY key"
+            AS found"
         );
 
         let select = Select {
             columns: "found.*",
-            joined: &joined,
+            records: &records,
+            condition: "true ORDER BY key",
         };
 
         let [_, last] = page.range;
