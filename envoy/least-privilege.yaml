@@ -262,7 +262,12 @@ static_resources:
 
                     if headers:get("x-envoy-ratelimited") == GUARD then headers:remove("x-envoy-ratelimited") end
 
-                    local sent, details = ending:match("^(%d+) (.*)$")
+                    local sent, details, service_ms = ending:match("^(%d+) (%S*) ?(%d*)")
+                    local status = headers:get(":status")
+                    if details == "via_upstream" and (status == "503" or status == "408") then
+                      metadata:set(GUARD, "service_ms", service_ms)
+                    end
+
                     local is_of_router = details:find("^upstream_") or details == "no_healthy_upstream" or details == "response_timeout"
                     if sent == "0" and is_of_router then
                       metadata:set(GUARD, "attempts", "0")
@@ -280,7 +285,7 @@ static_resources:
               "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
               mutations:
                 response_mutations:
-                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-ending, value: "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%" } }
+                - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-ending, value: "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS% %COMMON_DURATION(US_TX_END:US_RX_BEG:ms)%" } }
           - name: envoy.filters.http.router
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router

@@ -12,6 +12,9 @@ use super::spellings;
 pub struct Matcher {
     /// Upper-case methods; never a safe one.
     pub methods: Vec<String>,
+    /// The methods that it takes besides, from a request that has the key's header, and that no rule
+    /// takes by its `methods`. Empty if `methods` is written.
+    pub keyed_methods: Vec<String>,
     /// Host patterns; empty means every host.
     pub hosts: Vec<HostPattern>,
     pub path: PathMatcher,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::checked::{Config, Execution, RedisConfig, Rule, StoreConfig};
+use super::key_source::KeyPart;
 use super::settings::Mode;
 
 // These are public only for the command.
@@ -106,5 +107,28 @@ mod tests {
             load(json).unwrap().redis().unwrap().key_prefix,
             DEFAULT_KEY_PREFIX
         );
+    }
+}
+
+#[doc(hidden)]
+impl Rule {
+    /// The headers that hold a whole key.
+    pub fn key_headers(&self) -> impl Iterator<Item = &str> {
+        let own = self.key_from.is_empty().then_some(self.header.as_str());
+        let sources = self.key_from.iter();
+
+        own.into_iter()
+            .chain(sources.filter_map(|source| match source.0.as_slice() {
+                [KeyPart::Header(name)] => Some(name.as_str()),
+                _ => None,
+            }))
+    }
+
+    /// The methods of which it covers at least the requests with a key.
+    pub fn methods(&self) -> impl Iterator<Item = &String> + Clone {
+        let has_header = self.key_headers().next().is_some();
+        let keyed = self.matcher.keyed_methods.iter();
+
+        (self.matcher.methods.iter()).chain(keyed.filter(move |_| has_header))
     }
 }

@@ -40,6 +40,8 @@ impl Sending {
         }
 
         let connected_at = self.head_at.after(facts.connection_wait);
-        now.since(connected_at.max(self.latest_part_at))
+        let since_connection = now.since(connected_at.max(self.latest_part_at));
+        // That also has the time of earlier attempts that got no connection.
+        facts.service_time.unwrap_or(since_connection)
     }
 }

@@ -288,6 +288,7 @@ mod tests {
             attempts: Some(1),
             status,
             connection_wait: std::time::Duration::ZERO,
+            service_time: None,
         };
         let answer = || {
             let (body, trailers) = (

@@ -5,6 +5,9 @@ use crate::http::headers::{HeaderBlock, trim_ows};
 /// Methods that change nothing (RFC 9110 section 9.2.1).
 pub const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
 
+/// The unsafe methods whose requests mostly have no key.
+pub const KEYED_METHODS: [&str; 2] = ["DELETE", "PUT"];
+
 /// Whether a method is safe by definition (RFC 9110 section 9.2.1); methods compare with case
 /// (section 9.1).
 #[must_use]

@@ -16,6 +16,9 @@ pub const ATTEMPTS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "atte
 /// Replaces `response.code_details` where those of the last attempt would mislead.
 pub const DETAILS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "details"];
 
+/// For a 503 or 408: the milliseconds from the end of the last attempt's request to its response.
+pub const SERVICE_MILLIS: [&str; 4] = ["metadata", "filter_metadata", NAMESPACE, "service_ms"];
+
 /// The field of a route's metadata that is an empty string where the guard stops the route's
 /// retries. On any other route, the filter limits the router to one attempt.
 ///

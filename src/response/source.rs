@@ -33,6 +33,8 @@ pub struct ResponseFacts<'a> {
     pub status: u16,
     /// `upstream.cx_pool_ready_duration`, for a 503 or 408. Otherwise, or if Envoy has none, zero.
     pub connection_wait: Duration,
+    /// How long the service has taken for a 503 or 408 after a retry, if the retry guard reports that.
+    pub service_time: Option<Duration>,
 }
 
 /// Envoy's attributes when the stream closes.
@@ -152,6 +154,7 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
         attempts: facts.attempts,
         status: facts.status,
         connection_wait: Duration::ZERO,
+        service_time: None,
     };
     response_source(&facts, trust_route_retries)
 }
@@ -240,6 +243,7 @@ mod tests {
                     attempts,
                     status: 503,
                     connection_wait: Duration::ZERO,
+                    service_time: None,
                 },
                 trust,
             )

@@ -227,6 +227,7 @@ impl TrackedExchange {
             attempts: None,
             status: 0,
             connection_wait: Duration::ZERO,
+            service_time: None,
         };
         let event = Event::ResponseHead {
             facts,

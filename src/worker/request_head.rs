@@ -16,7 +16,7 @@ use crate::http::header_names::REMOVED;
 use crate::http::headers::{Attributes, HeaderBlock, RequestHead};
 use crate::metrics::Counter;
 use crate::request::policy::{
-    Bypass, Coverage, RouteOverride, decide_coverage, is_safe, why_not_covered,
+    Bypass, Coverage, RouteOverride, decide_with_headers, is_safe, why_not_covered,
 };
 use crate::response::refusal_reply::RefusalContext;
 
@@ -81,7 +81,12 @@ impl<H: Host> Worker<H> {
         let authority = request_header(host, stream, headers, ":authority");
         let scheme = request_header(host, stream, headers, ":scheme");
         let authority = Authority::parse(&authority, &scheme);
-        let rule = match decide_coverage(rules, &method, &authority, &path, &route) {
+        let has_header = |name: &str| match headers {
+            Some(headers) => headers.first(name).is_some(),
+            None => host.header(stream, HeaderMap::Request, name).is_some(),
+        };
+        let rule = match decide_with_headers(rules, &method, &authority, &path, &route, &has_header)
+        {
             Coverage::Covered(rule) => Rc::clone(rule),
             Coverage::Bypass(mut bypass) => {
                 let has_key = self.has_key(headers);

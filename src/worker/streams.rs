@@ -237,6 +237,7 @@ impl TrackedExchange {
             attempts: source.attempts,
             status,
             connection_wait: read_connection_wait(host, stream, status),
+            service_time: read_service_time(host, stream, status),
         };
         let event = Event::ResponseHead {
             facts,
@@ -401,6 +402,22 @@ fn read_connection_wait<H: Host>(host: &H, stream: StreamId, status: u16) -> Dur
     let value = host.attribute(stream, &["upstream", "cx_pool_ready_duration"]);
     let nanos = value.ok().flatten().as_deref().and_then(number);
     Duration::from_nanos(nanos.unwrap_or(0))
+}
+
+/// Reads the retry guard's report of the service's time, if the status and a retry make that matter.
+fn read_service_time<H: Host>(host: &H, stream: StreamId, status: u16) -> Option<Duration> {
+    if !StatusRules::OF_TIMEOUT_HANDLERS.contains(&status) {
+        return None;
+    }
+
+    // The filter's own clock is right about a first attempt, whatever Envoy makes of a 1xx response.
+    let attempts = host.attribute(stream, &["upstream", "request_attempt_count"]);
+    number(&attempts.ok()??).filter(|attempts| *attempts > 1)?;
+
+    let millis = host
+        .attribute(stream, &retry_guard::SERVICE_MILLIS)
+        .ok()??;
+    parse_decimal(&millis).map(Duration::from_millis)
 }
 
 /// Whether the router marked the response as an upstream's. Local replies never get this header.

@@ -32,6 +32,7 @@ fn check_source(details: &[u8], attempts: u64, status: u16) {
                 attempts,
                 status,
                 connection_wait: std::time::Duration::ZERO,
+                service_time: None,
             },
             trust,
         )

@@ -20,6 +20,7 @@ use crate::config::settings::{
 use crate::config::statuses::StatusRules;
 use crate::encoding::json_pointer::Pointer;
 use crate::http::grpc::Code;
+use crate::http::protocol::KEYED_METHODS;
 
 /// Builds a rule from its merged settings. Returns `None` if one is missing or invalid, which has
 /// been reported already.
@@ -244,9 +245,14 @@ fn build_matcher(settings: &MatchSettings) -> Option<Matcher> {
         build_path_matcher(settings.path.get()?)?
     };
     let hosts = settings.hosts.value().unwrap_or_default();
+    let keyed_methods = match settings.methods.given() {
+        Some(_) => Vec::new(),
+        None => KEYED_METHODS.map(str::to_owned).into(),
+    };
 
     Some(Matcher {
         methods: settings.methods.value()?,
+        keyed_methods,
         hosts,
         path,
         narrow_path: None,

@@ -93,7 +93,8 @@ settings! {
 settings! {
     /// Which requests the rule covers, see [Match](#match).
     MatchSettings: Any "an object with any of: methods, hosts, path" {
-        /// The methods.
+        /// The methods. If you leave them out, the rule also covers a PUT or DELETE that has the key's
+        /// header, unless a rule that lists its method matches it.
         methods: Vec<String> [METHODS] = ["POST", "PATCH"];
         /// The hosts, in any case; all of them if left out. The port counts only where the pattern
         /// has one.

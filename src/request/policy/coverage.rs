@@ -6,12 +6,12 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use super::matching::{Fit, Reading, fit, fit_of_host_and_path};
+use super::matching::{Fit, Method, Reading, fit, fit_of_host_and_path};
 use crate::config::{MissingKey, Mode, Rule, Unprotectable};
 use crate::http::authority::Authority;
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::http::path::{path_of, plain_path, readings, readings_in_place, unescape};
-use crate::http::protocol::{is_grpc, is_safe, is_upgrade};
+use crate::http::protocol::{KEYED_METHODS, is_grpc, is_safe, is_upgrade};
 
 /// Whether a request is covered.
 #[derive(Debug, Clone)]
@@ -75,6 +75,8 @@ pub enum RouteOverride {
 
 /// Finds the rule for a request. Safe methods and CONNECT pass even where the route names a rule.
 /// Another spelling of a covered method is covered, since services may take it for the same.
+///
+/// It sees no header, so a rule without `methods` takes no PUT or DELETE here.
 #[must_use]
 pub fn decide_coverage<'c>(
     rules: &'c [Rc<Rule>],
@@ -99,12 +101,42 @@ pub fn decide_coverage<'c>(
             Some(rule) => rule,
             None => return Coverage::Misconfigured,
         },
-        RouteOverride::None => match choose_rule(rules, method, authority, path_and_query) {
-            Some(rule) => rule,
-            None => return Coverage::Bypass(Bypass::NotCovered),
-        },
+        RouteOverride::None => {
+            match choose_rule(rules, Method::Listed(method), authority, path_and_query) {
+                Some(rule) => rule,
+                None => return Coverage::Bypass(Bypass::NotCovered),
+            }
+        }
     };
 
+    coverage_by(rule)
+}
+
+/// Like [`decide_coverage`], but a rule without `methods` also takes a PUT or DELETE that has the
+/// header of its key.
+#[must_use]
+pub fn decide_with_headers<'c>(
+    rules: &'c [Rc<Rule>],
+    method: &[u8],
+    authority: &Authority<'_>,
+    path_and_query: &[u8],
+    route_override: &RouteOverride,
+    has_header: &dyn Fn(&str) -> bool,
+) -> Coverage<'c> {
+    let coverage = decide_coverage(rules, method, authority, path_and_query, route_override);
+    let is_method = |keyed: &&str| keyed.as_bytes().eq_ignore_ascii_case(method);
+    if !matches!(coverage, Coverage::Bypass(Bypass::NotCovered))
+        || !KEYED_METHODS.iter().any(is_method)
+    {
+        return coverage;
+    }
+
+    choose_rule(rules, Method::Keyed(method), authority, path_and_query)
+        .filter(|rule| rule.key_headers().any(has_header))
+        .map_or(coverage, coverage_by)
+}
+
+fn coverage_by(rule: &Rc<Rule>) -> Coverage<'_> {
     match rule.mode {
         Mode::Enforce | Mode::Shadow => Coverage::Covered(rule),
         Mode::Off => Coverage::Bypass(Bypass::RuleOff),
@@ -115,7 +147,7 @@ pub fn decide_coverage<'c>(
 /// otherwise pass.
 fn choose_rule<'c>(
     rules: &'c [Rc<Rule>],
-    method: &[u8],
+    method: Method<'_>,
     authority: &Authority<'_>,
     path_and_query: &[u8],
 ) -> Option<&'c Rc<Rule>> {
@@ -149,7 +181,7 @@ fn choose_rule<'c>(
 /// strict rules, the first one applies.
 fn strictest_match<'c>(
     rules: &'c [Rc<Rule>],
-    method: &[u8],
+    method: Method<'_>,
     authority: &Authority<'_>,
     readings: &[Reading<'_>],
     is_close_enough: &mut dyn FnMut(Fit) -> bool,
@@ -202,8 +234,15 @@ pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
 
     let method = head.method();
     let authority = head.authority();
+    let has_header = |name: &str| head.headers.first(name).is_some();
+    let rule_of = |reading: Reading<'_>| {
+        let find = |method| rule_of_reading(rules, method, &authority, &reading);
+        find(Method::Listed(method)).or_else(|| {
+            find(Method::Keyed(method)).filter(|rule| rule.key_headers().any(has_header))
+        })
+    };
     let mut enforced = readings(path)
-        .filter_map(|path| rule_of_reading(rules, method, &authority, &Reading::new(path)))
+        .filter_map(|path| rule_of(Reading::new(path)))
         .filter(|rule| rule.mode == Mode::Enforce);
 
     let Some(first) = enforced.next() else {
@@ -216,7 +255,7 @@ pub fn is_between_rules(rules: &[Rc<Rule>], head: &RequestHead<'_>) -> bool {
 /// closest fit.
 fn rule_of_reading<'c>(
     rules: &'c [Rc<Rule>],
-    method: &[u8],
+    method: Method<'_>,
     authority: &Authority<'_>,
     reading: &Reading<'_>,
 ) -> Option<&'c Rc<Rule>> {
@@ -270,9 +309,7 @@ pub fn why_not_covered(
 #[must_use]
 pub fn misspelt_method<'r>(rule: &'r Rule, method: &[u8]) -> Option<&'r str> {
     let meant = rule
-        .matcher
-        .methods
-        .iter()
+        .methods()
         .find(|covered| covered.as_bytes().eq_ignore_ascii_case(method))?;
     (meant.as_bytes() != method).then_some(meant)
 }

@@ -85,15 +85,25 @@ impl Fit {
     pub(super) const ALL: [Self; 3] = [Self::Direct, Self::Widened, Self::Decoded];
 }
 
+/// A request's method, and the list in which a rule must have it.
+#[derive(Clone, Copy)]
+pub(super) enum Method<'m> {
+    Listed(&'m [u8]),
+    Keyed(&'m [u8]),
+}
+
 /// Returns how the rule matches the request, if it does.
 pub(super) fn fit(
     rule: &Rule,
-    method: &[u8],
+    method: Method<'_>,
     authority: &Authority<'_>,
     reading: &Reading<'_>,
 ) -> Option<Fit> {
     let fit = fit_of_host_and_path(rule, authority, reading)?;
-    let methods = &rule.matcher.methods;
+    let (methods, method) = match method {
+        Method::Listed(method) => (&rule.matcher.methods, method),
+        Method::Keyed(method) => (&rule.matcher.keyed_methods, method),
+    };
 
     methods
         .iter()

@@ -16,7 +16,9 @@ pub use coverage::{Bypass, Coverage, RouteOverride, decide_coverage};
 
 #[doc(hidden)]
 pub use self::{
-    coverage::{is_between_rules, misspelt_method, protocol_bypass, why_not_covered},
+    coverage::{
+        decide_with_headers, is_between_rules, misspelt_method, protocol_bypass, why_not_covered,
+    },
     index::RuleIndex,
 };
 #[doc(hidden)]

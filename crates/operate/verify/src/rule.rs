@@ -8,7 +8,7 @@ use idempotency::config::{
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
 use idempotency::request::key_sources::read_key;
 use idempotency::request::payload::Selection;
-use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
+use idempotency::request::policy::{Coverage, RouteOverride, decide_with_headers};
 use reqwest::header::HOST;
 
 use crate::check::Check;
@@ -58,12 +58,13 @@ pub fn covering(
 ) -> Result<Rc<Rule>, String> {
     let route = named.map_or(RouteOverride::None, |name| RouteOverride::Rule(name.into()));
     let coverage = with_head(request, |head| {
-        decide_coverage(
+        decide_with_headers(
             &config.rules,
             head.method(),
             &head.authority(),
             head.path_and_query(),
             &route,
+            &|name| head.headers.first(name).is_some(),
         )
     });
 

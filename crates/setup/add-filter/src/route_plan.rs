@@ -275,7 +275,7 @@ impl<'m> Planner<'m> {
             });
         }
 
-        let mut methods = rules.iter().flat_map(|rule| &rule.matcher.methods);
+        let mut methods = rules.iter().flat_map(|rule| rule.methods());
         let has_methods = methods.any(|method| visited.has_method(method));
         (!names_rule && has_methods && visited.takes_detours(self.config)).then_some(Takes::Detours)
     }
@@ -296,13 +296,15 @@ impl<'m> Planner<'m> {
         }
 
         let is_covered = |method: &String| {
-            let (_, rule) = visited.find(&self.rules, |rule| rule.matcher.methods.contains(method));
+            let (_, rule) = visited.find(&self.rules, |rule| {
+                rule.methods().any(|covered| covered == method)
+            });
             rule.is_some_and(|rule| visited.is_within(rule))
         };
         let methods: BTreeSet<&String> = self
             .config
             .enforced_rules()
-            .flat_map(|rule| &rule.matcher.methods)
+            .flat_map(|rule| rule.methods())
             .collect();
 
         methods

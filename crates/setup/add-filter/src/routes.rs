@@ -55,7 +55,7 @@ impl Routes {
     pub fn new(planner: &Planner<'_>, config: &Config) -> Self {
         let methods: BTreeSet<&String> = config
             .enforced_rules()
-            .flat_map(|rule| &rule.matcher.methods)
+            .flat_map(|rule| rule.methods())
             .collect();
 
         Self {

@@ -26,12 +26,7 @@ pub fn fetching_filter(
     let mut methods = BTreeSet::new();
     let mut path_prefixes = BTreeSet::new();
     for rule in config.rules_through_listener() {
-        methods.extend(
-            rule.matcher
-                .methods
-                .iter()
-                .map(|method| method.to_ascii_uppercase()),
-        );
+        methods.extend(rule.methods().map(|method| method.to_ascii_uppercase()));
         path_prefixes.insert(rule.matcher.path.beginning().to_ascii_lowercase());
     }
 

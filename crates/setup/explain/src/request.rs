@@ -5,7 +5,7 @@ use std::rc::Rc;
 use envoy_yaml::InputError;
 use idempotency::config::{Condition, KeyPart, Rule, Scope, ScopePart};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
-use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
+use idempotency::request::policy::{Coverage, RouteOverride, decide_with_headers};
 use idempotency::request::scope::attribute_path;
 use idempotency_verify::curl::ClientRequest;
 
@@ -132,12 +132,13 @@ impl Request {
     /// Lets the filter's code decide which of `rules` covers the request, or why none does.
     pub fn coverage<'c>(&self, rules: &'c [Rc<Rule>], route: &RouteOverride) -> Coverage<'c> {
         let head = self.head();
-        decide_coverage(
+        decide_with_headers(
             rules,
             head.method(),
             &head.authority(),
             head.path_and_query(),
             route,
+            &|name| head.headers.first(name).is_some(),
         )
     }
 }

@@ -73,12 +73,14 @@ fn mismatch(rule: &Rc<Rule>, request: &Request) -> Option<String> {
     let method = String::from_utf8_lossy(head.method());
     let Matcher {
         methods,
+        keyed_methods,
         hosts,
         path,
         ..
     } = &rule.matcher;
     let match_all = || Matcher {
         methods: vec![method.to_string()],
+        keyed_methods: Vec::new(),
         hosts: Vec::new(),
         path: PathMatcher::Any,
         narrow_path: None,
@@ -87,13 +89,15 @@ fn mismatch(rule: &Rc<Rule>, request: &Request) -> Option<String> {
 
     let by_method = Matcher {
         methods: methods.clone(),
+        keyed_methods: keyed_methods.clone(),
         ..match_all()
     };
     if !covers_with(rule, by_method, request) {
-        reasons.push(format!(
-            "method {method} is not one of {}",
-            methods.join(", ")
-        ));
+        let is_keyed = keyed_methods.iter().any(|keyed| *keyed == method);
+        reasons.push(match rule.key_headers().next().filter(|_| is_keyed) {
+            Some(header) => format!("it covers a {method} only with the header {header}"),
+            None => format!("method {method} is not one of {}", methods.join(", ")),
+        });
     }
 
     let by_host = Matcher {

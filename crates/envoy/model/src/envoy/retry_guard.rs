@@ -160,8 +160,13 @@ impl<'m> HttpFilter<'m> {
         let gated = self.behind_claim_gate();
         let filter = gated.unwrap_or(self);
 
+        let [released_script, released_ending] = RetryGuard::RELEASED_REPORT;
+
         match filter.kind() {
-            "Lua" if filter.has_script(RetryGuard::REPORT_SCRIPT) => {
+            "Lua"
+                if filter.has_script(RetryGuard::REPORT_SCRIPT)
+                    || filter.has_script(released_script) =>
+            {
                 Some(GuardFilter::ReportScript)
             }
             "Lua" if filter.has_script(RetryGuard::GUARD_SCRIPT) => Some(GuardFilter::GuardScript),
@@ -169,11 +174,11 @@ impl<'m> HttpFilter<'m> {
                 ("request_mutations", "x-idempotency-sent", "%UPSTREAM_WIRE_BYTES_SENT%") => {
                     Some(GuardFilter::BytesSent)
                 }
-                (
-                    "response_mutations",
-                    "x-idempotency-ending",
-                    "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%",
-                ) => Some(GuardFilter::Ending),
+                ("response_mutations", "x-idempotency-ending", value)
+                    if [RetryGuard::ENDING, released_ending].contains(&value) =>
+                {
+                    Some(GuardFilter::Ending)
+                }
                 ("request_mutations", MAX_RETRIES_HEADER, "0") if gated.is_some() => {
                     Some(GuardFilter::SingleAttempt)
                 }

@@ -192,7 +192,7 @@ fn forwards_detours(visited: &VisitedRoute<'_, '_>, config: &Config) -> bool {
 
     let hosts = Hosts::new(visited.host().domains());
     config.active_rules().any(|rule| {
-        let mut methods = rule.matcher.methods.iter();
+        let mut methods = rule.methods();
         Hosts::from_rule(&rule.matcher.hosts).overlap(&hosts)
             && methods.any(|method| visited.has_method(method))
     })

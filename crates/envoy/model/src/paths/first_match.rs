@@ -108,7 +108,7 @@ impl<'c> OpenRule<'c> {
     }
 
     fn is_within(&self, requests: &Requests<'_>) -> bool {
-        let mut methods = self.rule.matcher.methods.iter();
+        let mut methods = self.rule.methods();
 
         methods.all(|method| requests.has_method(method)) && requests.paths.includes(&self.paths)
     }

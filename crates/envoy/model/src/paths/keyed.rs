@@ -1,9 +1,7 @@
 //! The methods whose requests the filter claims only if they have the key's header.
 
 use idempotency::config::{Config, MissingKey};
-
-/// Most requests with these methods have no key, and must keep their routes as they are.
-const USUALLY_WITHOUT_KEY: [&str; 2] = ["DELETE", "PUT"];
+use idempotency::http::protocol::KEYED_METHODS;
 
 /// Methods that every rule for them lets pass without `header`.
 pub struct KeyedMethods<'a> {
@@ -17,13 +15,13 @@ impl<'a> KeyedMethods<'a> {
         let mut header = None;
         let mut methods = Vec::new();
 
-        for method in USUALLY_WITHOUT_KEY {
-            let rules = config
-                .active_rules()
-                .filter(|rule| rule.matcher.methods.iter().any(|listed| listed == method));
-            for rule in rules {
+        for method in KEYED_METHODS {
+            let rules = config.active_rules();
+            for rule in rules.filter(|rule| rule.methods().any(|covered| covered == method)) {
                 let is_optional = rule.missing_key == MissingKey::Pass && rule.key_from.is_empty();
-                if !is_optional || *header.get_or_insert(rule.header.as_str()) != rule.header {
+                let needs_header = is_optional || !rule.matcher.keyed_methods.is_empty();
+                let mut headers = rule.key_headers();
+                if !needs_header || headers.any(|name| *header.get_or_insert(name) != name) {
                     return None;
                 }
                 methods.push(method);

@@ -266,9 +266,7 @@ impl<'c> RuleSet<'c> {
     ) -> Overlap {
         let rule = candidate.rule;
         let methods: Vec<&String> = rule
-            .matcher
-            .methods
-            .iter()
+            .methods()
             .filter(|method| route.has_method(method))
             .filter(|method| !self.is_taken_by_earlier_rule(candidate, route, hosts, method))
             .collect();
@@ -372,9 +370,17 @@ impl<'c> RuleSet<'c> {
         hosts: &Hosts,
         method: &String,
     ) -> bool {
+        let is_keyed = candidate.rule.matcher.keyed_methods.contains(method);
         let precedes = |unwanted: &IndexedRule| {
-            unwanted.position < candidate.position
-                && unwanted.rule.matcher.methods.contains(method)
+            let matcher = &unwanted.rule.matcher;
+            let is_earlier = unwanted.position < candidate.position;
+            let takes_method = if matcher.methods.contains(method) {
+                is_earlier || is_keyed
+            } else {
+                is_earlier && is_keyed && matcher.keyed_methods.contains(method)
+            };
+
+            takes_method
                 && (unwanted.hosts.include(hosts) || unwanted.hosts.include(&candidate.hosts))
                 && unwanted.paths.includes(&route.paths)
         };

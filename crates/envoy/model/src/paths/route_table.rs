@@ -196,7 +196,7 @@ impl<'w, 'm> VisitedRoute<'w, 'm> {
         let is_named = self.route().named_rule().is_some();
         let reaches_route = |rule: &Rule| {
             let written = PathSet::from_rule_as_written(&rule.matcher.path);
-            let mut methods = rule.matcher.methods.iter();
+            let mut methods = rule.methods();
             methods
                 .any(|method| self.has_method(method) && !self.host.takes_paths(method, &written))
         };
@@ -383,11 +383,7 @@ impl<'m> Destinations<'m> {
                     return false;
                 };
 
-                let shares_method = rule
-                    .matcher
-                    .methods
-                    .iter()
-                    .any(|method| requests.has_method(method));
+                let shares_method = rule.methods().any(|method| requests.has_method(method));
                 shares_method
                     && self
                         .hosts

@@ -47,6 +47,13 @@ impl RetryGuard {
     /// more than a comment would make it refuse those files.
     pub const GUARD_SCRIPT: &str = include_str!("../../templates/blocks/guard/guard.lua");
     pub const REPORT_SCRIPT: &str = include_str!("../../templates/blocks/guard/report.lua");
+    /// What the report script reads.
+    pub const ENDING: &str = "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS% %COMMON_DURATION(US_TX_END:US_RX_BEG:ms)%";
+    /// Those two as the files of 0.12.0 have them, without the service's time.
+    pub const RELEASED_REPORT: [&str; 2] = [
+        include_str!("../../templates/blocks/guard/report-0.12.0.lua"),
+        "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%",
+    ];
 
     /// The flag in a route's metadata by which the guard lets the router retry a refused HTTP/2
     /// stream.

@@ -235,8 +235,8 @@ fn a_route_loses_its_mirror_if_a_filter_can_make_its_request_a_payment() {
 
         let inserted = protect(&bootstrap, json!({})).unwrap();
 
-        // The route is split, so that covered requests have one without the mirror.
-        assert_eq!(routes(&inserted, FOR_CLIENTS).len(), 2, "{filter}");
+        // The route is split, so that covered requests have one without the mirror, also a PUT with a key.
+        assert_eq!(routes(&inserted, FOR_CLIENTS).len(), 3, "{filter}");
 
         // The route counts as one for the rule, although its path is not under `/payments/`.
         assert!(warnings(&bootstrap, json!({}), "[rule-unrouted]").is_empty());

@@ -58,11 +58,10 @@ fn a_limit_for_each_try_splits_the_route_of_an_enforced_rule_only() {
     let bootstrap = shop(&policy, &http1());
 
     let enforced = routes(&protect(&bootstrap, json!({})).unwrap(), FOR_CLIENTS);
-    assert_eq!(
-        enforced[0]["route"]["retry_policy"],
-        json!({"num_retries": 0})
-    );
-    assert_eq!(enforced[1]["route"]["retry_policy"], policy);
+    // The first copy is for a PUT or DELETE with a key.
+    let policies = Vec::from_iter(enforced.iter().map(|route| &route["route"]["retry_policy"]));
+    let none = json!({"num_retries": 0});
+    assert_eq!(policies, [&none, &none, &policy]);
 
     let shadow = routes(
         &protect(&bootstrap, json!({"mode": "shadow"})).unwrap(),

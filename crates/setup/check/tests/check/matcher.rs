@@ -118,8 +118,9 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
         (map("exact_match_map", ":method", json!({"GET": skip(), "HEAD": skip()})), false),
         (map("exact_match_map", ":method", json!({"GET": skip(), "POST": skip()})), true),
         (map("exact_match_map", ":method", json!({"POST": {"matcher": skip_path(prefix("/x"))}})), true),
-        (skip_if(not(when(":method", regex("(?i)POST|PATCH")))), false),
-        (skip_if(not(when(":method", regex("POST|PATCH")))), true),
+        (skip_if(not(when(":method", regex("(?i)POST|PATCH|PUT|DELETE")))), false),
+        (skip_if(not(when(":method", regex("(?i)POST|PATCH")))), true),
+        (skip_if(not(when(":method", regex("POST|PATCH|PUT|DELETE")))), true),
         (skip_if(not(is_post())), true),
         (skip_path(json!({"exact": "/healthz"})), true),
     ];

@@ -13,7 +13,7 @@ typed_config:
   "@type": type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
   mutations:
     response_mutations:
-    - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-ending, value: "%UPSTREAM_WIRE_BYTES_SENT% %RESPONSE_CODE_DETAILS%" } }
+    - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-ending, value: "{{ RetryGuard::ENDING }}" } }
 {%- when Self::BytesSent -%}
 name: idempotency_bytes_sent
 typed_config:

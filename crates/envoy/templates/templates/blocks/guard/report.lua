@@ -18,7 +18,12 @@ function envoy_on_response(handle)
 
   if headers:get("x-envoy-ratelimited") == GUARD then headers:remove("x-envoy-ratelimited") end
 
-  local sent, details = ending:match("^(%d+) (.*)$")
+  local sent, details, service_ms = ending:match("^(%d+) (%S*) ?(%d*)")
+  local status = headers:get(":status")
+  if details == "via_upstream" and (status == "503" or status == "408") then
+    metadata:set(GUARD, "service_ms", service_ms)
+  end
+
   local is_of_router = details:find("^upstream_") or details == "no_healthy_upstream" or details == "response_timeout"
   if sent == "0" and is_of_router then
     metadata:set(GUARD, "attempts", "0")

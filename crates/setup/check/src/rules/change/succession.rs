@@ -12,7 +12,7 @@ use envoy_model::automaton::TooComplex;
 use envoy_model::paths::combinations::{self, Budget, Pattern};
 use idempotency::config::{HostPattern, Mode, PathMatcher, Rule};
 use idempotency::http::authority::{Authority, split_port};
-use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
+use idempotency::request::policy::{Coverage, RouteOverride, decide_with_headers};
 
 use super::{Change, ChangeKind, Version, rule};
 
@@ -177,6 +177,7 @@ fn kept_rules(
         };
 
         let matches_alike = old.matcher.methods == new.matcher.methods
+            && old.matcher.keyed_methods == new.matcher.keyed_methods
             && old.matcher.hosts == new.matcher.hosts
             && path_matcher_key(old.matcher.path_with_precedence())
                 == path_matcher_key(new.matcher.path_with_precedence());
@@ -391,12 +392,14 @@ fn record_for_each_method(
     let methods: BTreeSet<&String> = before
         .rules
         .iter()
-        .flat_map(|rule| &rule.matcher.methods)
+        .flat_map(|rule| rule.methods())
         .collect();
     budget.spend(MATCH_STEPS * entries.len() * (methods.len() + 1))?;
 
-    // In reverse, so that examples have POST rather than PATCH.
-    for method in methods.into_iter().rev() {
+    // So that examples have POST.
+    let mut methods = Vec::from_iter(methods.into_iter().rev());
+    methods.sort_by_key(|method| *method != "POST");
+    for method in methods {
         let Some((index, Mode::Enforce)) = before.covering_rule(method, &authority, path) else {
             continue;
         };
@@ -432,12 +435,13 @@ impl Candidates {
         authority: &Authority,
         path: &[u8],
     ) -> Option<(usize, Mode)> {
-        let coverage = decide_coverage(
+        let coverage = decide_with_headers(
             &self.rules,
             method.as_bytes(),
             authority,
             path,
             &RouteOverride::None,
+            &|_| true,
         );
         let Coverage::Covered(rule) = coverage else {
             return None;

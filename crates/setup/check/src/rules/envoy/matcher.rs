@@ -76,7 +76,12 @@ pub fn check(filter: &Filter, config: &Config, safe: &mut SafeMatchers, report: 
 fn search_inputs(matcher: Matcher<'_>, config: &Config) -> String {
     let rules: Vec<_> = config
         .active_rules()
-        .map(|rule| json!([rule.matcher.methods, rule_pattern(&rule.matcher.path)]))
+        .map(|rule| {
+            json!([
+                Vec::from_iter(rule.methods()),
+                rule_pattern(&rule.matcher.path)
+            ])
+        })
         .collect();
 
     json!([matcher.node().to_json(), rules]).to_string()
@@ -182,9 +187,7 @@ impl<'m> Search<'m> {
     fn skipped_request(&mut self, rule: &Rule) -> Result<Option<(Skipped, String)>, TooComplex> {
         // The filter refuses case variants of a method, which a service may treat as equal.
         let methods = rule
-            .matcher
-            .methods
-            .iter()
+            .methods()
             .flat_map(|method| [method.clone(), method.to_ascii_lowercase()]);
 
         for method in methods {

@@ -192,7 +192,7 @@ fn routes_by_host(pair: &ListenerPair<'_>, table: &NodeAtPath) -> RoutesByHost {
     let methods: BTreeSet<&str> = pair
         .config
         .rules_through_listener()
-        .flat_map(|rule| &rule.matcher.methods)
+        .flat_map(|rule| rule.methods())
         .map(String::as_str)
         .collect();
     let filters = pair.later_filters();

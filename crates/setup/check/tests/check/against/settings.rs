@@ -118,6 +118,8 @@ fn request_cases() -> Vec<Case> {
         [{ "match": { "path": { "regex": "/pays?" } } }, { "match": { "path": { "prefix": "/pay" } } }, ""],
     ]);
 
+    // A PUT or DELETE is then no longer covered.
+    let without_header = "error changed-coverage, error changed-key";
     let keys = json!([
         [{}, { "header": "x-b" }, source],
         [{}, from(json!([key])), ""],
@@ -125,8 +127,8 @@ fn request_cases() -> Vec<Case> {
         [from(json!([key, { "query": "q" }])), from(json!([{ "query": "q" }, key])), ""],
         [from(json!([{ "body": "/id" }])), from(json!([{ "property": ["filter_state", "key"] }])), source],
         [from(json!([{ "all": [b, { "body": "/id" }] }])), from(json!([{ "all": [{ "body": "/id" }, b] }])), source],
-        [{}, from(json!([{ "all": [{ "query": "q" }, { "form": "f" }, { "property": ["filter_state", "key"] }] }])), source],
-        [{}, from(json!([{ "all": [key, { "body": "/id" }] }])), source],
+        [{}, from(json!([{ "all": [{ "query": "q" }, { "form": "f" }, { "property": ["filter_state", "key"] }] }])), without_header],
+        [{}, from(json!([{ "all": [key, { "body": "/id" }] }])), without_header],
         [{}, { "key": { "syntax": "strict" } }, limit],
         [{ "key": { "syntax": "strict", "format": "uuid", "max_length": 36 } }, {}, ""],
         [from(json!([{ "body": "/id" }])), { "key": { "from": [{ "body": "/id" }], "syntax": "strict" } }, ""],
@@ -305,7 +307,7 @@ fn call_and_stream_cases() -> Vec<Case> {
         [calls, protect(json!({ "grpc_end_timeout": "2s" })), ""],
         [calls, protect(json!({ "grpc_replay_statuses": ["OK"], "grpc_release_statuses": ["ABORTED"] })), "warning changed-policy"],
         [from(field.clone()), from(json!({ "protobuf": 2 })), "error changed-key"],
-        [calls, from(json!({ "all": [field, { "header": "x-b" }] })), "error changed-key"],
+        [calls, from(json!({ "all": [field, { "header": "x-b" }] })), "error changed-coverage, error changed-key"],
         [calls, protect(json!({ "labels": labels(json!([field, { "property": ["filter_state", "order"] }])) })), ""],
         [{}, streams, ""],
         [streams, {}, ""],
