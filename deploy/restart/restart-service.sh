@@ -28,6 +28,7 @@ PAYMENTS_KEY=idempotency.pause
 GAUGES='/stats?filter=in_flight$|rq_active$|rq_pending_active$|rq_retry$|high.remaining_'
 OUTCOMES='/stats?filter=idempotency.(retained|released|outbox_dropped|service_wait_failures)'
 POLL_SECONDS=0.5
+SILENT=2
 # How long to wait for requests that hold no claim, such as payments in shadow mode. A WebSocket would never end.
 UNCLAIMED_SECONDS=4
 
@@ -47,6 +48,8 @@ restart_command=()
 has_run_command=false
 # The Envoys whose pause this run must end.
 paused=()
+# Those among them that have stopped answering, one in each line.
+silent=
 paused_at=0
 locks=()
 # By the index of each Envoy: the runtime keys that pause it, and the clusters whose payments it counts separately, one
@@ -273,7 +276,7 @@ choose_key() {
             return
         fi
 
-        local reason="has no route that pauses only payments. \`protect\` and \`run\` add that route if all covered routes of the cluster are detached and enforced"
+        local reason="has no route that pauses only payments. \`protect\` and \`run\` add that route if all covered routes of the cluster are detached or in shadow mode"
         [[ -n $routes ]] || reason="doesn't show its routes. Add /config_dump to its allow_paths"
         say "using maintenance mode, which refuses all requests to $cluster, because $admin $reason"
     fi
@@ -436,7 +439,7 @@ report_outcomes() {
 report_all_outcomes() {
     local admin
     for admin in ${paused[@]+"${paused[@]}"}; do
-        report_outcomes "$admin"
+        has_line "$silent" "$admin" || report_outcomes "$admin"
     done
 }
 
@@ -473,8 +476,12 @@ resume_at_exit() {
     local status=$? admin
     trap '' HUP INT QUIT PIPE TERM
 
+    # A call to a silent Envoy takes its whole time limit, so those come last.
     for admin in ${paused[@]+"${paused[@]}"}; do
-        resume "$admin" || status=1
+        has_line "$silent" "$admin" || resume "$admin" || status=1
+    done
+    for admin in ${paused[@]+"${paused[@]}"}; do
+        ! has_line "$silent" "$admin" || resume "$admin" || status=1
     done
     report_all_outcomes
 
@@ -544,11 +551,11 @@ has_no_counted_payments() {
 }
 
 # Any one proof will do: the execution listeners and in_flight also count the payments of other services, and a cluster
-# that isn't among the counted_clusters also counts requests that are no payments.
+# that isn't among the counted_clusters also counts requests that are no payments. Returns SILENT if Envoy doesn't answer.
 has_no_payments() {
     local admin=$1 index gauges earlier_gauges listing cluster
     index=$(admin_index "$admin")
-    gauges=$(ask "$admin" "$GAUGES") || return 1
+    gauges=$(ask "$admin" "$GAUGES") || return $SILENT
     earlier_gauges=${last_gauges[index]}
     last_gauges[index]=$gauges
 
@@ -562,7 +569,7 @@ has_no_payments() {
         return 0
     fi
 
-    listing=$(ask "$admin" /clusters) || return 1
+    listing=$(ask "$admin" /clusters) || return $SILENT
     for cluster in "${clusters[@]}"; do
         if has_line "${counted_clusters[index]}" "$cluster"; then
             has_no_counted_payments "$admin" "$listing" "$gauges" "$cluster" || return 1
@@ -573,11 +580,23 @@ has_no_payments() {
     done
 }
 
+# To wait for an Envoy that doesn't answer would keep the others paused. So a restart ends at once, and --pause goes on
+# without that Envoy.
 none_has_payments() {
-    local admin
+    local admin status=0
     for admin in "${paused[@]}"; do
-        has_no_payments "$admin" || return 1
+        has_line "$silent" "$admin" && continue
+        has_no_payments "$admin"
+        case $? in
+            0) ;;
+            "$SILENT")
+                silent+=$admin$'\n'
+                [[ $action != restart ]] || fail "$admin has stopped answering, so nothing was restarted. Try again"
+                ;;
+            *) status=1 ;;
+        esac
     done
+    return "$status"
 }
 
 # It names each new status at once, so that nobody has to sit out the pause to learn of a wrong URL.
@@ -693,8 +712,8 @@ pause_all() {
     fi
 
     for admin in ${paused[@]+"${paused[@]}"}; do
-        if ! is_paused "$admin"; then
-            say "$admin is not paused, so a stop of the service can block payments"
+        if has_line "$silent" "$admin" || ! is_paused "$admin"; then
+            say "$admin is not known to be paused, so a stop of the service can block payments"
             status=1
         fi
     done

@@ -35,7 +35,7 @@ async fn grpc_status(running: &Running, call: &Request) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_cluster_has_a_pause_until_a_reload_adds_a_shadow_rule() {
+async fn each_cluster_has_a_pause_until_a_reload_adds_an_inline_rule() {
     let service = FakeService::start().await;
     let admin = Port::new();
     let scratch = Scratch::new();
@@ -52,9 +52,18 @@ async fn each_cluster_has_a_pause_until_a_reload_adds_a_shadow_rule() {
     assert_only_payments_pause(&running, &admin, &service).await;
     assert_only_calls_pause(&running, &admin, &service).await;
 
-    let with_shadow = format!("{RULES}- {{ name: others, mode: shadow }}\n");
-    std::fs::rename(scratch.put("draft", &with_shadow), &file).unwrap();
-    running.wait_output("\"reloaded\"").await;
+    let add = async |rule: &str, reloads: usize| {
+        let draft = scratch.put("draft", &format!("{RULES}- {{ name: others, {rule} }}\n"));
+        std::fs::rename(draft, &file).unwrap();
+        eventually("the reload", async || {
+            running.events("reloaded").len() == reloads
+        })
+        .await;
+    };
+    add("mode: shadow", 1).await;
+    assert_only_payments_pause(&running, &admin, &service).await;
+
+    add("execution: inline", 2).await;
     let dump = ask_admin(&admin, &Request::get("/config_dump")).await;
     assert!(!dump.contains("idempotency.pause."));
 }

@@ -12,7 +12,6 @@ use envoy_model::paths::route_table;
 use envoy_templates::blocks::{PauseRoute, PausedRequests};
 use envoy_yaml::Manifest;
 use envoy_yaml::edit::{EditError, Part};
-use idempotency::config::Rule;
 
 use crate::detachment::{Detachment, Inputs, may_take_any_route};
 use crate::pinning::{HOSTS, ROUTES, cluster_names};
@@ -46,10 +45,10 @@ impl PausePlan {
         };
         self.excludes_all |= !PauseRoute::is_possible_with(config);
 
-        let escapes_pause = |rule: &Rule| !PauseRoute::holds_requests_of(rule);
+        let escapes_pause = PauseRoute::misses_claims_of;
         let has_escaping_rule = config.active_rules().any(escapes_pause);
         let escaping_rules = RuleSet::filtered(config, escapes_pause);
-        let all_rules = RuleSet::new(config);
+        let enforced_rules = RuleSet::enforced(config);
         let takes_any_route = may_take_any_route(&detachment.hop);
         let may_wait_uncounted = may_wait_before_breaker(detachment);
 
@@ -62,7 +61,7 @@ impl PausePlan {
             let is_pinned = visited
                 .position
                 .is_some_and(|position| detachment.is_pinned(position));
-            if !is_pinned && !is_covered_by(&all_rules) {
+            if !is_pinned && !is_covered_by(&enforced_rules) {
                 return;
             }
 

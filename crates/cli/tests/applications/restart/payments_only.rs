@@ -45,10 +45,34 @@ async fn without_access_to_the_configuration_the_script_pauses_all_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_shadow_mode_all_requests_are_paused_and_the_verdict_names_the_pause() {
+async fn in_shadow_mode_no_request_is_refused() {
+    let protected = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
+    let mut terminal = protected.begin_restart().await;
+
+    assert_eq!(
+        protected.front.ask(&Request::get("/healthz")).await.status,
+        200
+    );
+    protected.assert_payments_pass().await;
+    terminal.finish_systemctl_call();
+    assert_eq!(terminal.exit_code().await, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_an_inline_rule_all_requests_are_paused() {
+    let protected = ProtectedShop::behind_run_with(&json!({"execution": "inline"})).await;
+
+    assert_falls_back(&protected, "detached or in shadow mode").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_verdict_of_shadow_mode_names_a_pause_of_all_requests() {
     let protected = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
 
-    assert_falls_back(&protected, "detached and enforced").await;
+    assert_eq!(protected.call("--pause").exit_code().await, Some(0));
+    protected.assert_payments_are_refused().await;
+    assert_eq!(protected.call("--resume").exit_code().await, Some(0));
+    protected.assert_payments_pass().await;
 
     let admin = format!("http://{}", protected.front.admin());
     let folder = protected.shop.folder();

@@ -369,6 +369,26 @@ async fn the_script_pauses_every_envoy_and_waits_for_their_payments() {
     assert!(!second.is_paused().await);
 }
 
+/// The test's patience is far below the script's time limit.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_envoy_that_stops_answering_ends_the_pause_of_the_others() {
+    let mut protected = ProtectedShop::behind_run().await;
+    let second = Front::run(protected.shop.addr()).await;
+    let _running = start_held_request(&second, &protected.shop, payment).await;
+
+    let mut terminal = protected.call(&format!("--admin 'http://{}' {RESTART}", second.admin()));
+    eventually("both Envoys pause", async || {
+        protected.front.is_paused().await && second.is_paused().await
+    })
+    .await;
+    drop(second);
+
+    assert_eq!(terminal.finish(&mut protected.shop).await.code(), Some(1));
+    assert!(terminal.systemctl_calls.is_empty());
+    protected.shop.release();
+    protected.assert_payments_pass().await;
+}
+
 /// systemd stops the service in any case, so `--pause` fails but still pauses the other Envoys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_for_systemd_goes_on_past_an_envoy_that_is_down() {

@@ -39,9 +39,10 @@ impl PauseRoute<'_> {
         config.execute_if.is_empty() && config.execute_else.is_empty()
     }
 
-    /// Whether the rule's requests pass the execution listener. In shadow mode, they run inline.
-    pub fn holds_requests_of(rule: &Rule) -> bool {
-        rule.mode == Mode::Enforce && rule.execute_timeout().is_some() && !rule.is_direct
+    /// Whether the rule has claims that don't pass the execution listener. A restart can block no request
+    /// in shadow mode, so such a rule needs no pause.
+    pub fn misses_claims_of(rule: &Rule) -> bool {
+        rule.mode == Mode::Enforce && (rule.execute_timeout().is_none() || rule.is_direct)
     }
 
     fn runtime_key(&self) -> Scalar {
