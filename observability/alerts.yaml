@@ -404,6 +404,18 @@ groups:
       description: 'Commits were synchronous within the last 7 days, and now are not. A failover can lose records, and their retries run again. Set synchronous_standby_names again. This alert ends by itself after 7 days, also if nobody does.'
       runbook_url: docs/runbooks/lost-records.md#idempotencycommitsnotsynchronous
 
+# This metric is that of `idempotency run --admin-listen`.
+- name: idempotency-run
+  rules:
+  - alert: IdempotencySettingsNotLive
+    expr: idempotency_run_earlier_settings > 0
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: '{{ $labels.instance }} serves with earlier settings'
+      description: 'run has not applied the settings in its files or flags. Its log says why. A rule that only the new settings have protects nothing.'
+      runbook_url: docs/runbooks/configuration.md#idempotencysettingsnotlive
+
 # These metrics are those of `idempotency settle` and `run --settle`. Without either, the group is silent.
 - name: idempotency-settle
   rules:

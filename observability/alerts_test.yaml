@@ -1214,3 +1214,19 @@ tests:
   - expr: count(max_over_time(ALERTS{alertname="IdempotencyCommitsNotSynchronous",alertstate="firing"}[40m])) or vector(0)
     eval_time: 40m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencySettingsNotLive fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_run_earlier_settings{job="envoy",instance="a"}', values: '0x10 1x30' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencySettingsNotLive",alertstate="firing"}[40m])) or vector(0)
+    eval_time: 40m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencySettingsNotLive stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_run_earlier_settings{job="envoy",instance="a"}', values: '0x10 1x3 0x26' }
+  promql_expr_test:
+  - expr: count(max_over_time(ALERTS{alertname="IdempotencySettingsNotLive",alertstate="firing"}[40m])) or vector(0)
+    eval_time: 40m
+    exp_samples: [ { labels: '{}', value: 0 } ]

@@ -44,6 +44,7 @@ fn series() -> BTreeSet<String> {
     names.insert("envoy_server_uptime".to_owned());
     // Only the native module has this metric.
     names.insert(in_prometheus("panics"));
+    names.insert("idempotency_run_earlier_settings".to_owned());
     // `idempotency settle` serves these. The command's tests check their alerts.
     names.extend(
         ["open_records", "oldest_open_record_age_seconds", "store_up"]

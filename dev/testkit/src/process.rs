@@ -17,6 +17,8 @@ use crate::wait::{PATIENCE, PAUSE, START_PATIENCE, poll_until};
 /// The variable that names the user's state folder. Each process gets a new, empty one. So a test
 /// whose commands must share their state sets this variable itself.
 pub const STATE_HOME: &str = "XDG_STATE_HOME";
+/// With this variable, a command never gets its default file from the test kit.
+pub const WITHOUT_DEFAULT_FILE: &str = "TEST_WITHOUT_DEFAULT_FILE";
 const LOG_TAIL: usize = 60;
 
 /// A child process, killed on drop or when this process dies.
@@ -34,7 +36,49 @@ pub(crate) fn give_private_state(command: &mut Command) -> TempDir {
     if !command.get_envs().any(|(name, _)| name == STATE_HOME) {
         command.env(STATE_HOME, folder.path());
     }
+    #[cfg(feature = "sql")]
+    create_default_file(command);
     folder
+}
+
+/// `run` creates no default file in memory or in a container's own file system, where the folder of a
+/// test may be. It opens one that exists.
+#[cfg(feature = "sql")]
+fn create_default_file(command: &Command) -> Option<()> {
+    use idempotency_sql_store::{Location, Purpose, volatility};
+
+    let variable = |wanted: &str| command.get_envs().find(|(name, _)| *name == wanted)?.1;
+    let line = Vec::from_iter(
+        command
+            .get_args()
+            .map(|argument| argument.to_string_lossy()),
+    )
+    .join(" ");
+    let (_, upstream) = line.strip_prefix("run ")?.split_once("--upstream")?;
+    let port = upstream
+        .trim_start()
+        .split(' ')
+        .next()?
+        .rsplit(':')
+        .next()?
+        .parse::<u16>()
+        .ok()?;
+    if line.contains("--store ")
+        || line.contains("--store=")
+        || variable(WITHOUT_DEFAULT_FILE).is_some()
+    {
+        return None;
+    }
+
+    volatility(&std::env::temp_dir())?;
+    let folder = PathBuf::from(variable(STATE_HOME)?).join("idempotency");
+    let file = folder.join(format!("records_127.0.0.1_{port}.db"));
+    if !file.exists() && std::fs::create_dir_all(&folder).is_ok() {
+        let opened = Location::File(file).serve(Purpose::Run, None).ok()?;
+        let closing = opened.engine.closing(PATIENCE);
+        drop((opened, closing));
+    }
+    Some(())
 }
 
 impl Process {

@@ -10,7 +10,7 @@ spec:
       containers:
       - name: redis
         image: ${REDIS_IMAGE}
-        command: [ redis-server, --save, "", --appendonly, "yes", --dir, /tmp, --requirepass, $(PASSWORD) ]
+        command: [ redis-server, --save, "", --appendonly, "yes", --appendfsync, always, --dir, /tmp, --requirepass, $(PASSWORD) ]
         env: [ { name: PASSWORD, valueFrom: { secretKeyRef: { name: database, key: password } } } ]
         # Without a request, it starves while a new proxy compiles the module.
         resources: { requests: { cpu: 100m } }

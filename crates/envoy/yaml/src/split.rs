@@ -9,6 +9,9 @@ pub const ADDED_CLUSTERS: &str = "added-clusters.json";
 /// Stands between the name of a filter and the number that tells it from its namesakes.
 pub const COPY_SEPARATOR: &str = "--";
 
+/// The name of the filter and of the runtime layer by which `run` refuses payments at a stop.
+pub const GATE: &str = "idempotency_stop";
+
 /// The key under `filter_metadata` of a route table or a route, which has the fields below.
 pub const NAMESPACE: &str = "idempotency.run";
 /// The table's name in the output.
@@ -32,8 +35,16 @@ struct Parts {
 }
 
 impl Node {
-    /// Changes only the `/config_dump` of an Envoy whose file `run` has split.
+    /// Changes only the `/config_dump` of an Envoy that `run` has started.
     pub fn join_split_dump(&mut self) {
+        for section in self.list_mut("configs") {
+            for name in ["bootstrap", "static_listeners"] {
+                if let Some(part) = section.at_mut(&[name]) {
+                    part.remove_gate();
+                }
+            }
+        }
+
         let mut sections = self.list("configs").iter();
         let source = sections
             .find_map(|section| section.at(&["bootstrap", "dynamic_resources", "cds_config"]));
@@ -69,6 +80,17 @@ impl Node {
                 });
             }
         }
+    }
+
+    fn remove_gate(&mut self) {
+        let is_gate = |entry: &Self| entry.text_field("name") == Some(GATE);
+        for list in ["http_filters", "layers"] {
+            if self.list(list).iter().any(is_gate) {
+                self.retain_items(list, |entry| !is_gate(entry));
+            }
+        }
+
+        self.children_mut().for_each(Self::remove_gate);
     }
 
     fn at_mut(&mut self, names: &[&str]) -> Option<&mut Self> {

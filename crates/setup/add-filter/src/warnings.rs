@@ -58,7 +58,8 @@ impl Harm {
             | Code::UnfilledVariable | Code::UnreadFile | Code::UpgradeFilters => Self::Failures,
 
             Code::Config | Code::ScopeForgeable | Code::SlowRelease | Code::StoreEviction
-            | Code::StorePersistence | Code::StoreReplica => Self::ChosenRisk,
+            | Code::StoreDurability | Code::StorePersistence | Code::StoreReplica
+            | Code::OutputReadable => Self::ChosenRisk,
 
             Code::Bypassed | Code::GrpcTranscoder | Code::MatcherSkips | Code::RequestChanged
             | Code::RouteStale | Code::RuleMethod | Code::RulePath | Code::RuleUnreachable

@@ -452,7 +452,7 @@ codes! {
         meaning: "With `--against` or `protect`: the new configuration could not be checked for \
             changes that affect retries. Either a filter has no counterpart in the other \
             configuration, or an xDS file is missing, ambiguous or the same for both, or the old \
-            configuration is invalid, or the rules are too complex.",
+            configuration is invalid, or the rules are too complex. With `--against`, this is an error.",
         remedy: "Pass the configuration that is running now to `--against`. If a filter replaces \
             an old filter, give it the old filter's name, or compare only those two. If the rules \
             are too complex, check your change against the [tables of \
@@ -466,6 +466,14 @@ codes! {
         remedy: "Correct or remove the field that the finding names. Only a sidecar needs `mode: SERVER`, and \
             a waypoint needs `targetRefs`. For a policy that is not accepted, read the message of that \
             condition.",
+    }
+    OutputReadable = "output-readable" {
+        stops_set_up: true,
+        meaning: "`protect` would copy new text from a file into an output that more users can read. \
+            It can't tell whether that text is a secret.",
+        remedy: "Make the output as private as its sources, and make sure that Envoy can still read it. \
+            Or keep each secret in a file of its own, which your Envoy's file names with `filename`, \
+            and make the sources as readable as the output.",
     }
     OverloadManager = "overload-manager" {
         meaning: "Envoy's overload manager can shed or cancel a claimed request, which blocks its \
@@ -743,6 +751,16 @@ codes! {
             `allow_on_headers_stop_iteration`.",
         remedy: "Use a [body reader](reference/execution.md#the-body-reader). In a file of Envoy 1.35 or later, you can set \
             `allow_on_headers_stop_iteration: true` beside `vm_config` instead.",
+    }
+    StoreDurability = "store-durability" {
+        stops_set_up: true,
+        meaning: "The store can answer a write before that is on its disk, or it doesn't say. After a \
+            crash, the retries of the latest requests then run again. This stops only the set-up of a \
+            store, and is a warning afterwards.",
+        remedy: "Give Redis `appendfsync always` and `no-appendfsync-on-rewrite no`. Give PostgreSQL \
+            `fsync = on` and a logged table. If Redis's user may not run `CONFIG GET`, check those \
+            settings yourself, and allow the finding. Don't grant that command, because it reveals \
+            passwords.",
     }
     StoreEviction = "store-eviction" {
         stops_set_up: true,

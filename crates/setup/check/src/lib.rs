@@ -77,6 +77,8 @@ pub struct Validation {
     pub set: Set,
     /// The files of `--against`.
     pub old: Option<Set>,
+    /// Where the xDS files of `set` and `old` may hide a change.
+    pub doubts: Vec<Finding>,
     outcome: Outcome,
     is_strict: bool,
 }
@@ -150,14 +152,23 @@ pub fn validate(
     if !options.separately {
         presence::check_duplicates(&set, &mut reports);
     }
+    let mut outcome = Outcome::new(&set, reports, &options.allow, Comments::All);
+
+    let mut doubts = Vec::new();
     if let Some(old) = &old {
+        let mut reports: Vec<Report> = set.groups.iter().map(|_| Report::default()).collect();
         against::xds_files::check(&set, old, &old_xds_files, &mut reports);
+
+        let found = Outcome::new(&set, reports, &options.allow, Comments::All);
+        outcome.add(&set, Vec::new(), &found.allow_errors);
+        doubts = found.into_findings();
+        doubts.retain(|doubt| doubt.code == Code::NotCompared);
     }
 
-    let outcome = Outcome::new(&set, reports, &options.allow, Comments::All);
     Ok(Validation {
         set,
         old,
+        doubts,
         outcome,
         is_strict: options.strict,
     })

@@ -16,6 +16,8 @@ pub struct History<'a> {
     pub doubts: Vec<Finding>,
     /// How the stores differ that two files of settings name.
     pub run_stores: RunStores,
+    /// Whether the store is being set up, so that a refusal takes no working gateway down.
+    pub is_new_store: bool,
 }
 
 /// The files of one such configuration.
@@ -31,6 +33,8 @@ pub enum Origin<'a> {
     Named,
     /// What `protect` has written last. Its own changes and risks were accepted then.
     LastOutput(&'a Protected),
+    /// The output that a `run` of this folder has served last.
+    Served(&'a Protected),
     /// The dump of the Envoy at this address.
     Envoy(&'a str),
     /// An output that doesn't start. If it `was_live`, a part of it may have taken payments.
@@ -41,12 +45,15 @@ impl<'a> History<'a> {
     pub fn last_output(&self) -> Option<&'a Protected> {
         self.files.iter().find_map(|earlier| match earlier.origin {
             Origin::LastOutput(last) => Some(last),
-            Origin::Named | Origin::Envoy(_) | Origin::Failed { .. } => None,
+            Origin::Named | Origin::Served(_) | Origin::Envoy(_) | Origin::Failed { .. } => None,
         })
     }
 
-    /// The last output, and what is `running`.
-    pub(crate) fn latest(&self, running: Option<&'a Protected>) -> Vec<&'a Protected> {
-        self.last_output().into_iter().chain(running).collect()
+    /// Whether `protect` has judged what this `output` does to the `earlier` settings. The changes of
+    /// the last enforced ones to all others were judged before.
+    pub(crate) fn has_judged(&self, output: &Protected, earlier: &Noted) -> bool {
+        let last = self.noted.iter().filter(|noted| noted.is_last);
+        last.chain([earlier])
+            .any(|noted| output.was_compared_with(&noted.digest))
     }
 }

@@ -9,8 +9,8 @@
 //! [`plan()`] and [`decide()`] take values and return values. The rest fetches those values, or acts
 //! on the result:
 //!
-//! - `own` and `built_in` have what is particular to each bootstrap, and `notes` what an output says
-//!   about itself.
+//! - `own` and `built_in` have what is particular to each bootstrap, and `notes` and `lineage` what an
+//!   output says about itself.
 //! - `folder` reads and writes the user's files, `journal` the notes in the store, and `store` and
 //!   `running` ask the store, Envoy and the store service.
 //! - `split` turns a change into the steps of a reload, and `control` carries it to `run`.
@@ -28,6 +28,7 @@ mod error;
 pub mod folder;
 mod history;
 pub mod journal;
+mod lineage;
 mod noted;
 pub mod notes;
 mod obstacle;

@@ -11,12 +11,14 @@ use idempotency_settings::{ConfigFile, EnvoySection, StoreSettings};
 use serde_json::{Value, json};
 
 use crate::error::Error;
+use crate::lineage::Lineage;
 use crate::text::{is_one_file, short_digest};
 
 const SOURCE: &str = "source";
 const SOURCE_FOLDER: &str = "source_folder";
 const SETTINGS: &str = "settings";
 const STORE_FINDINGS: &str = "store_findings";
+const COMPARED_WITH: &str = "compared_with";
 const OTHER_STORE_SERVICE: &str = "calls_other_store_service";
 const SETTINGS_DIGEST: &str = "settings_digest";
 const BOOTSTRAP_DIGEST: &str = "bootstrap_digest";
@@ -36,6 +38,7 @@ pub struct Notes {
     /// Whether `seen_by_envoy.address` is the address of `store_service`. Nothing else in the output
     /// then shows that `run` must start no store service.
     pub calls_other_store_service: bool,
+    pub(crate) lineage: Lineage,
     settings_digest: String,
     bootstrap_digest: String,
 }
@@ -54,6 +57,7 @@ impl Notes {
             store_findings: None,
             calls_other_store_service: seen_address.is_some()
                 && seen_address == section.store.service,
+            lineage: Lineage::default(),
             settings_digest: digest_of_settings(&settings.plugin),
             bootstrap_digest: digest_of_bootstrap(bootstrap),
         }
@@ -82,6 +86,7 @@ impl Notes {
             store,
             store_findings: notes.text_field(STORE_FINDINGS).map(words),
             calls_other_store_service: notes.flag(OTHER_STORE_SERVICE),
+            lineage: Lineage::parse(&text(COMPARED_WITH)),
             settings_digest: text(SETTINGS_DIGEST),
             bootstrap_digest: text(BOOTSTRAP_DIGEST),
         }))
@@ -104,6 +109,10 @@ impl Notes {
 
         if self.calls_other_store_service {
             lines.push(format!("{OTHER_STORE_SERVICE}: true"));
+        }
+
+        if !self.lineage.is_empty() {
+            lines.push(format!("{COMPARED_WITH}: \"{}\"", self.lineage));
         }
 
         lines.push(format!("{SETTINGS_DIGEST}: \"{}\"", self.settings_digest));

@@ -27,7 +27,9 @@ pub enum Obstacle {
     RouteConfiguresFilter(String),
     #[error("Envoy would have to watch more than {0} files for your filter chains")]
     TooManyParts(usize),
-    #[error("Envoy would watch {0} files, and fs.inotify.max_user_instances is too low for that")]
+    #[error(
+        "Envoy would watch {0} files, and fs.inotify.max_user_instances or max_user_watches is too low for that"
+    )]
     TooFewWatchers(usize),
     #[error("your stats_matcher may hide {0}, which tells whether Envoy has taken a change")]
     HiddenCounter(String),

@@ -46,7 +46,7 @@ pub fn plan(bootstrap: Bootstrap<'_>) -> Result<Protected, Error> {
 
             Protected {
                 settings: rules.settings.clone(),
-                findings: rules.store_findings.clone(),
+                findings: rules.risks.clone(),
                 built_in: Some(Planned::new(rules, envoy)),
                 ..Protected::parse(output, Lookup::Among(&[]))?
             }

@@ -11,6 +11,8 @@ use idempotency_settings::StoreSettings;
 
 use crate::built_in::Planned;
 use crate::error::Error;
+use crate::lineage::{Digest, Lineage};
+use crate::noted::settings::without_secrets;
 use crate::notes::Notes;
 use crate::obstacle::Obstacle;
 use crate::split::Split;
@@ -87,6 +89,49 @@ impl Protected {
     /// The store that its notes name.
     pub fn store(&self) -> Option<&StoreSettings> {
         self.notes.as_ref().map(|notes| &notes.store)
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        Digest::of_settings(&without_secrets(&self.settings.json))
+    }
+
+    /// Whether `protect` has compared it with these settings or this store. An output without notes
+    /// can't say, and passes.
+    pub(crate) fn was_compared_with(&self, earlier: &Digest) -> bool {
+        self.notes
+            .as_ref()
+            .is_none_or(|notes| notes.lineage.has(earlier))
+    }
+
+    /// Whether it has the settings and the store of an `earlier` output, or was compared with them.
+    pub(crate) fn follows(&self, earlier: &Self) -> bool {
+        let store = |output: &Self| output.store().map(Digest::of_store);
+        let pairs = [
+            (Some(self.digest()), Some(earlier.digest())),
+            (store(self), store(earlier)),
+        ];
+
+        pairs.iter().all(|(own, other)| {
+            own == other
+                || other
+                    .as_ref()
+                    .is_none_or(|other| self.was_compared_with(other))
+        })
+    }
+
+    /// What the next output, which has these `notes`, takes over from this one.
+    pub(crate) fn lineage_of_next(&self, notes: &Notes) -> Lineage {
+        let own = self.notes.as_ref();
+        let mut lineage = own.map(|own| own.lineage.clone()).unwrap_or_default();
+
+        // The same inputs must give the same output again.
+        if !own.is_some_and(|own| own.has_inputs_of(notes)) {
+            lineage.add(self.digest());
+        }
+        if let Some(store) = self.store().filter(|store| store.urls != notes.store.urls) {
+            lineage.add(Digest::of_store(store));
+        }
+        lineage
     }
 
     pub fn is_enforcing(&self) -> bool {

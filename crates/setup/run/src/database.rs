@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use idempotency_protect::digest;
-use idempotency_sql_store::{Closing, Engine, Location, Marker, Opened, Purpose};
+use idempotency_sql_store::{Closing, Engine, Location, Marker, MarkerPlace, Opened, Purpose};
 
 use crate::Error;
 use crate::state::state_folder;
@@ -58,21 +58,39 @@ impl Database {
     }
 }
 
-/// The file which says that this address has had a store. It is in the folder of the settings, or
-/// in the state folder if there are no settings or their folder is read-only.
-pub fn store_marker(location: &Location, settings_folder: Option<&Path>) -> Marker {
+/// The file which says that this address has had a store. It is in the folder of the `settings`, or in
+/// the state folder if there are no settings or their folder is read-only.
+///
+/// Without settings, the `upstream` tells whose store it is.
+pub fn store_marker(
+    location: &Location,
+    settings: Option<&Path>,
+    upstream: Option<&str>,
+) -> Marker {
     let address = location.to_string();
-    let place = |folder: &Path, address: &str| {
+    let place = |folder: &Path, address: &str, user: Option<String>| {
         let digest = digest(address.as_bytes());
-        std::path::absolute(folder.join(format!(".idempotency-store-{digest:.MARKER_DIGITS$}")))
-            .ok()
+        let name = format!("{}{digest:.MARKER_DIGITS$}", Marker::PREFIX);
+
+        Some(MarkerPlace {
+            file: std::path::absolute(folder.join(name)).ok()?,
+            // A file's path is the user's choice.
+            user: user.filter(|_| matches!(location, Location::Postgres(_))),
+        })
     };
 
-    let beside_settings = settings_folder.and_then(|folder| {
+    let beside_settings = settings.and_then(|settings| {
+        let folder = settings.parent()?;
         let relative = relative_address(location, folder);
-        place(folder, relative.as_deref().unwrap_or(&address))
+        let name = settings.file_name()?.display().to_string();
+        place(folder, relative.as_deref().unwrap_or(&address), Some(name))
     });
-    let in_state_folder = state_folder().and_then(|folder| place(&folder, &address));
+    let path = settings.and_then(|settings| std::path::absolute(settings).ok());
+    let user = path
+        .map(|path| path.display().to_string())
+        .or(upstream.map(str::to_owned));
+    let in_state_folder = state_folder().and_then(|folder| place(&folder, &address, user));
+
     Marker::new(
         address,
         beside_settings.into_iter().chain(in_state_folder).collect(),

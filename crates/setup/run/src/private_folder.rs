@@ -1,11 +1,11 @@
 //! The folder with the files that `run` writes for Envoy.
 
 use std::fs::{File, Permissions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir, TempPath};
 
 use crate::Error;
 
@@ -54,11 +54,23 @@ impl PrivateFolder {
 
     /// Writes a file by renaming a draft, because only a rename makes Envoy read it again.
     pub fn write(&self, name: &str, content: impl AsRef<[u8]>) -> Result<(), Error> {
-        let draft = self.path("draft");
+        self.replace(name, self.draft(content)?)
+    }
 
-        std::fs::write(&draft, content)
-            .and_then(|()| std::fs::rename(&draft, self.path(name)))
-            .map_err(|error| unwritable(self.root(), &error))
+    /// Writes a file that no name leads to yet. It is removed on drop.
+    pub fn draft(&self, content: impl AsRef<[u8]>) -> Result<TempPath, Error> {
+        let write = || {
+            let mut draft = NamedTempFile::new_in(self.root())?;
+            draft.write_all(content.as_ref())?;
+            Ok(draft.into_temp_path())
+        };
+        write().map_err(|error| unwritable(self.root(), &error))
+    }
+
+    /// It needs no room on the disk.
+    pub fn replace(&self, name: &str, draft: TempPath) -> Result<(), Error> {
+        let replaced = draft.persist(self.path(name));
+        replaced.map_err(|failure| unwritable(self.root(), &failure.error))
     }
 }
 

@@ -14,6 +14,8 @@ use idempotency_store_service::{HealthSource, serve_probes};
 use crate::Error;
 use crate::process::network;
 
+const EARLIER_SETTINGS: &str = "idempotency_run_earlier_settings";
+
 /// The probe endpoints. They answer until the process ends, or a [`Closing`] is dropped.
 #[derive(Clone)]
 pub struct Probes {
@@ -32,8 +34,10 @@ struct Server {
 #[derive(Default)]
 struct State {
     server: Mutex<Option<Server>>,
-    /// The admin client, which is set when Envoy serves clients.
-    admin: OnceLock<Admin>,
+    /// It is set when Envoy serves clients, with the admin interface whose metrics are passed on.
+    admin: OnceLock<Option<Admin>>,
+    leaves_out_envoy: AtomicBool,
+    has_earlier_settings: AtomicBool,
     settle: OnceLock<Arc<Metrics>>,
     /// It doesn't keep the store open.
     store_service: OnceLock<Weak<dyn HealthSource>>,
@@ -81,9 +85,22 @@ impl Probes {
         self.state.lacks_jwks.store(false, Ordering::Relaxed);
     }
 
-    pub fn set_ready(&self, admin: Admin, lacks_jwks: bool) {
+    pub fn set_ready(&self, admin: Option<Admin>, lacks_jwks: bool) {
         self.state.lacks_jwks.store(lacks_jwks, Ordering::Relaxed);
+        let admin = admin.filter(|_| !self.state.leaves_out_envoy.load(Ordering::Relaxed));
         let _ = self.state.admin.set(admin);
+    }
+
+    /// For an Envoy that Prometheus scrapes itself, and would otherwise count twice.
+    pub fn leave_out_envoy(&self) {
+        self.state.leaves_out_envoy.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets whether Envoy serves with other settings than those in the files.
+    pub fn set_has_earlier_settings(&self, has: bool) {
+        self.state
+            .has_earlier_settings
+            .store(has, Ordering::Relaxed);
     }
 
     pub fn add_metrics(&self, settle: &Arc<Metrics>) {
@@ -139,17 +156,13 @@ impl HealthSource for State {
 
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>> {
         Box::pin(async {
-            let admin = self.admin.get()?.clone();
-            // A scrape whose client has left is skipped, so that the queue is no longer than the
-            // open connections.
-            let (sender, text) = tokio::sync::oneshot::channel();
-            tokio::task::spawn_blocking(move || {
-                if !sender.is_closed() {
-                    let _ = sender.send(admin.prometheus());
-                }
-            });
+            let mut text = match self.admin.get()? {
+                Some(admin) => scrape(admin.clone()).await?,
+                None => String::new(),
+            };
+            let has_earlier = u8::from(self.has_earlier_settings.load(Ordering::Relaxed));
+            text += &format!("# TYPE {EARLIER_SETTINGS} gauge\n{EARLIER_SETTINGS} {has_earlier}\n");
 
-            let mut text = text.await.ok()?.ok()?;
             if let Some(service) = self.store_service.get().and_then(Weak::upgrade)
                 && let Some((_, more)) = service.metrics().await
             {
@@ -162,4 +175,16 @@ impl HealthSource for State {
             Some((PROMETHEUS, text))
         })
     }
+}
+
+/// A scrape whose client has left is skipped, so that the queue is no longer than the open connections.
+async fn scrape(admin: Admin) -> Option<String> {
+    let (sender, text) = tokio::sync::oneshot::channel();
+    tokio::task::spawn_blocking(move || {
+        if !sender.is_closed() {
+            let _ = sender.send(admin.prometheus());
+        }
+    });
+
+    text.await.ok()?.ok()
 }

@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{oneshot, watch};
 
-use crate::admin::{HealthSource, serve_probes};
+use crate::admin::HealthSource;
 use crate::server::{accept_filters, watch_store};
 use crate::settings::Settings;
 use crate::state::State;
@@ -29,13 +29,8 @@ pub struct Hosted {
 }
 
 impl Hosted {
-    /// Returns once it listens at `endpoint`, and for probes and scrapes at `admin`.
-    pub fn start(
-        endpoint: &Endpoint,
-        admin: Option<SocketAddr>,
-        store: Store,
-        settings: Settings,
-    ) -> io::Result<Self> {
+    /// Returns once it listens at `endpoint`.
+    pub fn start(endpoint: &Endpoint, store: Store, settings: Settings) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -59,10 +54,6 @@ impl Hosted {
                 }
             }
 
-            if let Some(address) = admin {
-                let listener = TcpListener::bind(address).await?;
-                tokio::spawn(serve_probes(listener, Arc::clone(&state) as _));
-            }
             tokio::spawn(watch_store(Arc::clone(&state), watch::Sender::new(false)));
             Ok::<_, io::Error>(())
         })?;

@@ -38,11 +38,13 @@ pub use self::forgotten::note_forgotten;
 pub use self::history_row::HistoryRow;
 pub use self::key::Key;
 pub use self::location::{Location, Opened, Purpose, URL};
-pub use self::marker::Marker;
+pub use self::marker::{Marker, Place as MarkerPlace};
 pub use self::postgres::{
     ASYNCHRONOUS_STANDBYS, ASYNCHRONOUS_STANDBYS_REMEDY, Inspection, PASSWORD, Postgres,
     SCHEMA as POSTGRES_SCHEMA, Standbys,
 };
 pub use self::server::ServerKind;
-pub use self::sqlite::{Configurations, DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};
+pub use self::sqlite::{
+    Configurations, DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA, is_served, volatility,
+};
 pub use self::wire::{Call, encode_reply};

@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::engine::{Engine, Reopen};
 use crate::error::{Error, ErrorKind};
 use crate::marker::Marker;
-use crate::postgres::{self, Postgres, Standbys};
+use crate::postgres::{self, Postgres};
 use crate::server::ServerKind;
 use crate::{sqlite, typo};
 
@@ -124,14 +124,6 @@ impl Location {
         match self {
             Self::File(path) => Ok(path.is_file()),
             Self::Postgres(server) => postgres::has_table(server, timeout),
-        }
-    }
-
-    /// Whether a failover can lose records. It connects to a server, and changes nothing.
-    pub fn standbys(&self, timeout: Duration) -> Result<Standbys, Error> {
-        match self {
-            Self::File(_) => Ok(Standbys::Safe),
-            Self::Postgres(server) => postgres::Inspection::open(server, timeout)?.standbys(),
         }
     }
 

@@ -3,6 +3,7 @@
 //! Without it, a lost store looks like a first start. It doesn't say which store that was, so a
 //! restored backup is as good as the original.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -16,11 +17,22 @@ pub struct Marker {
     /// The store's address, without credentials.
     address: String,
     /// Where the file may be, the preferred place first. `None` if no marker is wanted.
-    places: Option<Vec<PathBuf>>,
+    places: Option<Vec<Place>>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Place {
+    pub file: PathBuf,
+    /// Whose store it is. The markers of their other addresses in that folder count too, because two
+    /// addresses may lead to one server.
+    pub user: Option<String>,
 }
 
 impl Marker {
-    pub const fn new(address: String, places: Vec<PathBuf>) -> Self {
+    /// What the name of each marker begins with.
+    pub const PREFIX: &str = ".idempotency-store-";
+
+    pub const fn new(address: String, places: Vec<Place>) -> Self {
         Self {
             address,
             places: Some(places),
@@ -28,7 +40,7 @@ impl Marker {
     }
 
     pub fn exists(&self) -> bool {
-        self.files().next().is_some()
+        !self.files().is_empty()
     }
 
     /// Makes sure that the first place that can have the file has it. The error is a risk of the store, as a sentence about "it".
@@ -38,13 +50,14 @@ impl Marker {
         };
 
         let mut failures = Vec::new();
-        for path in places {
-            if path.exists() {
-                return Ok(());
-            }
-            match write_durably(path, &self.address) {
+        for place in places {
+            match place.write(&self.address) {
                 Ok(()) => return Ok(()),
-                Err(error) => failures.push(format!(" {}: {}.", path.display(), error.kind())),
+                // It exists, and only lacks its user.
+                Err(_) if place.file.exists() => return Ok(()),
+                Err(error) => {
+                    failures.push(format!(" {}: {}.", place.file.display(), error.kind()));
+                }
             }
         }
 
@@ -57,8 +70,15 @@ impl Marker {
 
     /// The error for a store that is gone. `remedy` says how to get the records back.
     pub(crate) fn loss(&self, what: &str, remedy: &str) -> Error {
+        let mut places = self.places.iter().flatten();
+        let state = if places.any(|place| place.file.exists()) {
+            "is gone"
+        } else {
+            "is missing, although these settings have had one at another address"
+        };
+
         Error::unavailable(format!(
-            "{}: {what} is gone, and with an empty one, retries of earlier requests would run again. {remedy} \
+            "{}: {what} {state}, and with an empty one, retries of earlier requests would run again. {remedy} \
              (docs/deploy/sql.md#backup-and-restore). {}",
             self.address,
             self.how_to_accept(None)
@@ -76,33 +96,82 @@ impl Marker {
 
     /// `remains` is what is left of the store.
     fn how_to_accept(&self, remains: Option<&Path>) -> String {
+        let markers = self.files();
         let files = remains
             .into_iter()
-            .chain(self.files().map(PathBuf::as_path));
+            .chain(markers.iter().map(PathBuf::as_path));
         let files: Vec<String> = files.map(quoted).collect();
 
         format!("To accept the loss instead, run `rm {}`", files.join(" "))
     }
 
-    fn files(&self) -> impl Iterator<Item = &PathBuf> {
-        self.places.iter().flatten().filter(|path| path.exists())
+    fn files(&self) -> Vec<PathBuf> {
+        self.places
+            .iter()
+            .flatten()
+            .flat_map(Place::files)
+            .collect()
     }
 }
 
-fn write_durably(path: &Path, address: &str) -> io::Result<()> {
-    let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(folder)?;
+impl Place {
+    /// Its own file, and those of its user's other addresses.
+    fn files(&self) -> BTreeSet<PathBuf> {
+        let mut files = BTreeSet::from_iter(self.file.exists().then(|| self.file.clone()));
 
-    let mut file = fs::File::create(path)?;
-    writeln!(
-        file,
-        "{address} has had records. While this file exists, `idempotency` creates no empty store there."
-    )?;
-    file.sync_all()?;
-    fs::File::open(folder)?.sync_all()
+        if let Some((line, folder)) = self.line_of_user().zip(self.file.parent()) {
+            let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+            let markers = entries
+                .filter(|entry| {
+                    entry
+                        .file_name()
+                        .to_string_lossy()
+                        .starts_with(Marker::PREFIX)
+                })
+                .map(|entry| entry.path());
+            files.extend(markers.filter(|file| has_text(file, &line)));
+        }
+        files
+    }
+
+    fn line_of_user(&self) -> Option<String> {
+        Some(format!("It is the store of {:?}.\n", self.user.as_ref()?))
+    }
+
+    /// Adds what the file lacks, and flushes it.
+    fn write(&self, address: &str) -> io::Result<()> {
+        let mut text = String::new();
+        if !self.file.exists() {
+            text = format!(
+                "{address} has had records. While this file exists, `idempotency` creates no empty store there.\n"
+            );
+        }
+        text.extend(
+            self.line_of_user()
+                .filter(|line| !has_text(&self.file, line)),
+        );
+        if text.is_empty() {
+            return Ok(());
+        }
+
+        let folder = self.file.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(folder)?;
+
+        let mut file = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(&self.file)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::File::open(folder)?.sync_all()
+    }
+}
+
+fn has_text(file: &Path, text: &str) -> bool {
+    fs::read_to_string(file).is_ok_and(|content| content.contains(text))
 }
 
 /// Quotes a path for a shell.

@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const WITHOUT_AOF: [&str; 2] = ["--appendonly", "no"];
 
 /// A `redis-server` with a blocking interface, killed on drop. By default, it has an append-only
-/// file that it never flushes, because `run` and `protect` refuse a Redis without one.
+/// file that it flushes at each write, because `run` and `protect` refuse any other Redis.
 pub struct RedisServer {
     /// The format of the records that the methods in [`crate::record`] create.
     pub format: RecordFormat,
@@ -55,10 +55,7 @@ impl RedisServer {
     }
 
     fn start_owned(arguments: Vec<String>) -> RedisServer {
-        let (port, directory) = (
-            Port::new(),
-            tempfile::tempdir().expect("a temporary directory"),
-        );
+        let (port, directory) = (Port::new(), folder_for_data());
         let process = serve(directory.path().to_owned(), port.addr(), &arguments);
         RedisServer {
             format: RecordFormat::Hash,
@@ -307,6 +304,23 @@ impl Sentinel {
     }
 }
 
+/// A flush costs nothing in memory, and can stall on a busy disk. A container's /dev/shm is too small.
+fn folder_for_data() -> TempDir {
+    const MEMORY: &std::ffi::CStr = c"/dev/shm";
+
+    // SAFETY: the structure is plain data, and both pointers are valid.
+    let has_room = unsafe {
+        let mut volume: libc::statvfs = std::mem::zeroed();
+        libc::statvfs(MEMORY.as_ptr(), &mut volume) == 0
+            && volume.f_bavail * volume.f_frsize > 2 << 30
+    };
+    let in_memory = has_room.then(|| tempfile::tempdir_in(MEMORY.to_str().unwrap()).ok());
+
+    in_memory
+        .flatten()
+        .unwrap_or_else(|| tempfile::tempdir().expect("a temporary directory"))
+}
+
 /// Starts Redis and waits until it has loaded its data.
 fn serve(directory: PathBuf, addr: SocketAddr, arguments: &[String]) -> Process {
     let mut command = Command::new("redis-server");
@@ -321,7 +335,7 @@ fn serve(directory: PathBuf, addr: SocketAddr, arguments: &[String]) -> Process 
             "--appendonly",
             "yes",
             "--appendfsync",
-            "no",
+            "always",
         ])
         .args(["--databases", "4", "--loglevel", "warning"])
         .args(arguments)

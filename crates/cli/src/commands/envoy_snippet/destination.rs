@@ -8,6 +8,7 @@ use idempotency_check::{Code, Finding, Severity};
 use idempotency_protect::Verdict;
 use idempotency_protect::commands::snippet::{Baseline, compare};
 use idempotency_protect::folder::replace_file::{self, Staged};
+use idempotency_protect::folder::{Lock, is_not_regular};
 use idempotency_protect::text::{self, has_content, is_one_file};
 use serde_json::{Map, Value};
 
@@ -42,6 +43,12 @@ pub fn check(args: &Args) -> Result<(), Failure> {
     named_files(args)
         .into_iter()
         .try_for_each(|input| check_is_not_output(args, input))
+}
+
+/// Keeps other commands from replacing the output between the reading of the inputs and its writing.
+pub fn lock(args: &Args) -> Result<Option<Lock>, Failure> {
+    let file = output_file(args).filter(|file| !is_not_regular(file));
+    Ok(file.map(Lock::wait).transpose()?)
 }
 
 pub fn check_is_not_output(args: &Args, input: &Path) -> Result<(), Failure> {

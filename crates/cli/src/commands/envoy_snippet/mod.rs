@@ -29,6 +29,7 @@ use crate::output::Output;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     destination::check(args)?;
+    let _lock = destination::lock(args)?;
 
     let mut file = ConfigFile::read(&args.file, args.filter.as_deref())?;
     let section = section::take(args, &mut file)?;

@@ -20,7 +20,7 @@ pub fn find(args: &Args) -> Result<Option<PathBuf>, Failure> {
     };
 
     let beside = args.file.with_file_name(DEFAULT_FILE);
-    if has_had_records(&beside, args.file.parent()) {
+    if has_had_records(&beside, Some(&args.file)) {
         return Err(Failure::refused(format!(
             "nothing was written, because both {} and {} have been used for records\n  -> pass --store with the one \
              that was used last. Retries of the requests in the other one run again",
@@ -50,8 +50,8 @@ fn file_of_flags(args: &Args) -> Option<PathBuf> {
 }
 
 /// A lost file counts too, so that payments get 503 until the user accepts the loss.
-fn has_had_records(file: &Path, settings_folder: Option<&Path>) -> bool {
-    let is_noted = |file| store_marker(&Location::File(file), settings_folder).exists();
+fn has_had_records(file: &Path, settings: Option<&Path>) -> bool {
+    let is_noted = |file| store_marker(&Location::File(file), settings, None).exists();
 
     file.exists() || std::path::absolute(file).is_ok_and(is_noted)
 }

@@ -187,7 +187,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let report = StoreReport::ask(&file, &config);
     args.namespace
         .check(report.shared_store.map_err(Failure::from), output)?;
-    acceptance::check(&file, &config, report.risks)?;
+    acceptance::check(&file, &config, report.risks?)?;
     output.warn_of(idempotency_check::rule_warnings(&config));
 
     if ejection::is_wait_harmful(args, &config, output)? {

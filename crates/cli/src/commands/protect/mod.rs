@@ -9,6 +9,7 @@ use envoy_admin::drain::check_filter_is_visible;
 use idempotency_protect::admin::admin_url;
 use idempotency_protect::commands::Inputs;
 use idempotency_protect::commands::protect::protect;
+use idempotency_protect::folder::Lock;
 use idempotency_protect::running::Reload;
 use idempotency_settings::ConfigFile;
 use serde_json::json;
@@ -43,7 +44,7 @@ use crate::{MODULE, config_file};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency protect\n\n\
     Exit code 0: the files were written, even if the change still needs a restart; 1: the change is unsafe for retries of earlier requests, or you must \
-    accept a finding; 2: a file or a setting is wrong, or the running Envoy rejects the change; 3: the store can't be \
+    accept a finding; 2: a file or a setting is wrong, another command is changing the folder, or the running Envoy rejects the change; 3: the store can't be \
     used, or the result of the reload is unknown; 4: your Envoy's file can't be protected, for example because a \
     request could run twice.")]
 pub struct Args {
@@ -68,6 +69,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         Some(path) => path.clone(),
         None => config_file::find("FILE", output)?,
     };
+    // Until the reply of `run`, or a slow command would undo a later one.
+    let _lock = Lock::wait(&path)?;
     let settings = ConfigFile::read(&path, None)?;
     if settings.envoy.is_none()
         && !args.offline

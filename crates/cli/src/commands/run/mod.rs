@@ -14,8 +14,8 @@ use envoy_templates::defaults::{RATE, RECORD_TTL, Size};
 use envoy_templates::starter::{Memory, Preamble};
 use envoy_yaml::File;
 use idempotency_check::{Code, check_filled_in};
-use idempotency_run::built_in::{self, Options, default_store};
-use idempotency_run::{Event, Reporter as _};
+use idempotency_run::built_in::{self, Choices, Options, default_store};
+use idempotency_run::{Event, Reporter as _, allowable};
 use idempotency_settings::{
     Client, ConfigFile, Given, ProxyOptions, Settings, StoreArgs, for_envoy,
 };
@@ -61,8 +61,8 @@ const RULE_OPTIONS: [&str; 7] = [
 /// `protect` wrote last, and also the store service if the store needs one. It drains Envoy at
 /// SIGTERM or Ctrl-C. `protect` applies a change while Envoy runs. If you have edited your files
 /// since the last `protect`, a start or SIGHUP applies the edit too, unless it may be unsafe.
-/// --store-password-file applies to the store service. So does --admin-listen, if Envoy's admin
-/// interface has a port from which you can read its metrics.
+/// --store-password-file applies to the store service. With a store service, --admin-listen leaves
+/// out Envoy's metrics if Envoy's admin interface has a port from which you can read them.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -84,10 +84,14 @@ pub struct Args {
     /// Accept this finding, and the risk that it describes. May be repeated.
     ///
     /// Pass the code of a change, such as changed-scope, only once, because the store notes it. The
-    /// other findings need the option at every start. With scope-forgeable, every peer may send the scope's header,
+    /// same goes for store-durability and store-replica. The others need the option at every start. With scope-forgeable, every peer may send the scope's header,
     /// and not only those in --trusted-proxy.
-    #[arg(long, value_name = "CODE", value_parser = PossibleValuesParser::new(built_in::allowable().map(Code::name)))]
+    #[arg(long, value_name = "CODE", value_parser = PossibleValuesParser::new(allowable().map(Code::name)))]
     allow: Vec<String>,
+    /// Confirm that the other upstreams with records in this store are the same application, such as
+    /// its other hosts. Once is enough.
+    #[arg(long, help_heading = "Records")]
+    same_application: bool,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -107,7 +111,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let reporter = TerminalReporter::new(output.clone());
     let result = settings
         .and_then(|settings| options(args, settings, &reporter))
-        .and_then(|(options, file)| Ok(built_in::run(options, &file, MODULE, &reporter)?));
+        .and_then(|(options, choices, file)| {
+            Ok(built_in::run(options, &choices, &file, MODULE, &reporter)?)
+        });
     let exit = match result {
         Ok(()) => Exit::Ok,
         Err(failure) => reporter.print_failure(&failure),
@@ -122,7 +128,7 @@ fn options(
     args: &Args,
     settings: Option<File>,
     reporter: &TerminalReporter,
-) -> Result<(Options, File), Failure> {
+) -> Result<(Options, Choices, File), Failure> {
     args.own_envoy.refuse_any()?;
     let mut given = Given {
         proxy: args.proxy.clone(),
@@ -141,7 +147,10 @@ fn options(
             generated_configuration(args)?
         }
     };
-    default_store::add(&mut given, &file)?;
+    let choices = Choices {
+        has_default_store: default_store::add(&mut given, &file)?,
+        is_same_application: args.same_application,
+    };
     let settings = Settings::resolve(&given, file.run.as_ref(), Client::Envoy)?;
     let mut proxy = settings
         .check_proxy()
@@ -162,7 +171,7 @@ fn options(
         allow: args.allow.clone(),
         store_findings: Vec::new(),
     };
-    Ok((options, file.file))
+    Ok((options, choices, file.file))
 }
 
 /// Reads the configuration file. `None` if `--scope` and the other options take its place.

@@ -24,7 +24,7 @@ pub struct OwnEnvoyArgs {
     /// replicas have it. It is required there, so pass 0 if Redis has no replicas.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=64), help_heading = OWN_ENVOY)]
     min_replicas: Option<u32>,
-    /// The name or port of a protected listener that must stay open during a stop, because your
+    /// The name or port of a protected listener that must go on during a stop, because your
     /// service sends its own calls through it. Can be repeated.
     #[arg(long, value_name = "LISTENER", help_heading = OWN_ENVOY)]
     keep_open: Vec<String>,
@@ -92,6 +92,7 @@ pub fn run(
     let options = Options {
         settings,
         store: &args.store,
+        allow: &args.allow,
         min_replicas: *min_replicas,
         admin_listen: args.proxy.admin_listen,
         stop: StopOptions {
@@ -112,8 +113,8 @@ fn refuse_options_of_built_in(args: &Args, settings: &File) -> Result<(), Failur
     let mut given = args.proxy.given();
     given.retain(|name| *name != "admin_listen");
     given.extend(args.rules.handling.given());
-    if !args.allow.is_empty() {
-        given.push("allow");
+    if args.same_application {
+        given.push("same_application");
     }
     for name in args.store.options.given() {
         // A variable may add the password to the store's URL, which the store service checks.

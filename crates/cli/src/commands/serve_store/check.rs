@@ -2,7 +2,8 @@
 
 use idempotency_check::{Code, Finding};
 use idempotency_protect::Accepted;
-use idempotency_protect::store::risks;
+use idempotency_protect::journal::TIMEOUT;
+use idempotency_protect::store::{Uninspected, risks};
 use idempotency_settings::{Client, Given, Settings, Store};
 
 use super::Args;
@@ -20,10 +21,17 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return Err(Failure::usage("--check needs --store or --redis"));
     }
 
-    // A user may install the store together with the chart.
-    let Some(mut findings) = risks(&store, true) else {
-        output.warn("the store can't be asked, so nothing was checked");
-        return Ok(Exit::Ok);
+    let records = store.records(TIMEOUT).ok().flatten();
+    let mut findings = match records.map(|records| risks(&records, true)) {
+        Some(Ok(findings)) => findings,
+        Some(Err(replica @ Uninspected::Replica(_))) => {
+            return Err(idempotency_protect::Error::from(replica).into());
+        }
+        // A user may install the store together with the chart.
+        Some(Err(Uninspected::Unreachable(_))) | None => {
+            output.warn("the store can't be asked, so nothing was checked");
+            return Ok(Exit::Ok);
+        }
     };
 
     if matches!(store, Store::Redis(_)) {

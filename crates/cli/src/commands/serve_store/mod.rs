@@ -98,7 +98,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let (store, database) = open(
         &target.settings.store,
         args.min_replicas,
-        target.folder.as_deref(),
+        target.source.as_deref(),
     )?;
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));

@@ -26,7 +26,6 @@ use std::time::{Duration, Instant};
 use envoy_model::envoy::Handovers;
 use envoy_yaml::Manifest;
 use idempotency::config::StoreConfig;
-use reqwest::Method;
 
 use self::call::Call;
 use self::dump::Dump;
@@ -35,7 +34,9 @@ pub use self::outcomes::Outcomes;
 pub use self::plan::Plan;
 pub use self::start::Start;
 use self::wait::Wait;
-pub use self::without_drain::{check_filter_is_visible, wait_for_filter};
+pub use self::without_drain::{
+    check_filter_is_visible, refuse_payments, wait_for_filter, wait_for_passed_requests,
+};
 pub use self::work::Work;
 use crate::address::Address;
 use crate::error::Error;
@@ -186,11 +187,9 @@ impl Drain {
         Ok(self.may_fail_health_check)
     }
 
-    /// Sets a runtime key by which this Envoy refuses new requests. If that succeeds, the drain
-    /// doesn't wait for idle connections.
-    pub fn refuse_requests(&mut self, key: &str) {
-        let path = format!("/runtime_modify?{key}=100");
-        self.refuses_requests = self.envoy.admin.try_call(Method::POST, &path).is_ok();
+    /// Notes that Envoy refuses new payments, so that the drain needn't wait for idle connections.
+    pub const fn note_refusal(&mut self) {
+        self.refuses_requests = true;
     }
 
     pub fn close_listeners(&self) -> Result<(), Error> {

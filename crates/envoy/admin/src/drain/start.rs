@@ -8,9 +8,11 @@ use crate::client::{Admin, CallError};
 pub enum Start {
     /// The admin interface has no listener yet, so Envoy has served no request.
     NotListening,
-    /// Envoy says that it is initializing, or is too busy to answer, as while it compiles the filter.
-    Pending,
-    /// Envoy says so, or refuses the question.
+    /// Envoy is too busy to answer, as while it compiles the filter.
+    Busy,
+    /// Envoy waits for something, such as the hosts of a cluster.
+    Initializing,
+    /// Envoy says so, or refuses each question.
     Done,
 }
 
@@ -21,12 +23,20 @@ impl Start {
         };
 
         match admin.try_call(Call::ServerInfo.method(), Call::ServerInfo.path()) {
-            Ok(text) if is_initializing(&text) => Self::Pending,
+            Ok(text) if is_initializing(&text) => Self::Initializing,
+            Err(CallError::Status(_)) if has_no_workers(&admin) => Self::Initializing,
             Ok(_) | Err(CallError::Status(_)) => Self::Done,
-            Err(CallError::TimedOut(_) | CallError::Broken(_)) => Self::Pending,
+            Err(CallError::TimedOut(_) | CallError::Broken(_)) => Self::Busy,
             Err(CallError::NotConnected(_)) => Self::NotListening,
         }
     }
+}
+
+/// For an admin interface whose `allow_paths` lack `/server_info`.
+fn has_no_workers(admin: &Admin) -> bool {
+    const STARTED: &str = "listener_manager.workers_started";
+
+    admin.stats(STARTED).and_then(|stats| stats.get(STARTED)) == Some(0)
 }
 
 fn is_initializing(server_info: &str) -> bool {

@@ -20,7 +20,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 const IDLE_WAIT: Duration = Duration::from_secs(3);
 /// How long other work holds up a stop by a signal once no payment runs. A stream may never end,
 /// and the port is closed meanwhile.
-const GRACE: Duration = Duration::from_secs(5);
+pub const GRACE: Duration = Duration::from_secs(5);
 
 pub struct Wait<'a> {
     drain: &'a Drain,

@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use envoy_model::envoy::Bootstrap;
 use envoy_yaml::{File, Node};
+use reqwest::Method;
 
 use super::call::Call;
-use super::work::{CLAIMS, Missing, RELEASES, WRITES, filter_gauge};
+use super::wait::GRACE;
+use super::work::{CLAIMS, Missing, RELEASES, WAITING, WRITES, filter_gauge};
 use crate::address::Address;
 use crate::client::Admin;
 use crate::error::Error;
@@ -59,18 +61,33 @@ pub fn check_filter_is_visible(file: &File) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns at the first moment at which the filter has no claim and no pending write. At the
+/// Sets the runtime key by which this Envoy refuses new payments, and returns whether it has.
+pub fn refuse_payments(address: &Address, key: &str) -> bool {
+    let path = format!("/runtime_modify?{key}=100");
+    Admin::at(address).is_ok_and(|admin| admin.call(Method::POST, &path).is_ok())
+}
+
+/// Gives the requests that have passed before the refusal the time for their claim, and the last
+/// responses that to reach their clients. No gauge of the filter shows either.
+pub fn wait_for_passed_requests(address: &Address, deadline: Instant) {
+    if wait_for_filter(address, deadline).is_ok() {
+        sleep(GRACE.min(deadline.saturating_duration_since(Instant::now())));
+    }
+}
+
+/// Returns at the first moment at which the filter has no payment and no pending write. At the
 /// `deadline`, it fails if a result may be lost, with a clause that says why.
 pub fn wait_for_filter(address: &Address, deadline: Instant) -> Result<(), Error> {
     let admin = Admin::at(address)?;
 
     loop {
-        let stats = admin.try_stats(r"idempotency\.(in_flight|outbox|outbox_releases)$");
+        let stats = admin
+            .try_stats(r"idempotency\.(in_flight|outbox|outbox_releases|waiting_for_service)$");
         if Instant::now() >= deadline {
             let stats = stats?;
             return check_idle(&stats, stats.sum(RELEASES));
         }
-        if stats.and_then(|stats| check_idle(&stats, 0)).is_ok() {
+        if stats.is_ok_and(|stats| check_idle(&stats, 0).is_ok() && stats.sum(WAITING) == 0) {
             return Ok(());
         }
         sleep(POLL_PAUSE);

@@ -12,6 +12,7 @@ const UPGRADES: &str = "downstream_cx_upgrades_active";
 pub const CLAIMS: &str = "idempotency.in_flight";
 pub const WRITES: &str = "idempotency.outbox";
 pub const RELEASES: &str = "idempotency.outbox_releases";
+pub const WAITING: &str = "idempotency.waiting_for_service";
 const ADMIN_SCOPES: [&str; 2] = ["listener.admin", "http.admin"];
 
 /// The name of a statistic that Envoy lacks.
@@ -59,7 +60,7 @@ impl Work {
                 .map(|count| if connections > 0 { count } else { 0 })
         };
 
-        let waiting = of_filter("idempotency.waiting_for_service").ok();
+        let waiting = of_filter(WAITING).ok();
 
         // Without their gauge, they pass for requests, which the drain waits for.
         let upgraded = of_requests(UPGRADES).unwrap_or(0);

@@ -193,7 +193,7 @@ impl Run {
         } = *rules;
         let limit = Limit::Whole(Seconds::Millis(route_timeout(execute_timeout)));
         let has_pause = PauseRoute::is_possible_with(config)
-            && config.active_rules().all(PauseRoute::holds_requests_of);
+            && !config.active_rules().any(PauseRoute::misses_claims_of);
 
         let route = Route {
             has_pause,

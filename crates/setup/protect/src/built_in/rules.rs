@@ -18,6 +18,7 @@ use serde_json::{Map, Value};
 
 use crate::accepted::Accepted;
 use crate::error::Error;
+use crate::noted::settings::restore;
 
 /// What the command line and the section `run` say at the start.
 pub struct Options {
@@ -42,7 +43,8 @@ pub struct Rules {
     pub forwarded_key: Option<ForwardedKey>,
     /// The file's section `run`, from which the options were taken at the start.
     pub(super) section: Option<Value>,
-    pub(crate) store_findings: Vec<Finding>,
+    /// Those of the store, and a scope that any peer can forge.
+    pub risks: Vec<Finding>,
     /// How long the service may take to begin a response that passes the main listener.
     pub(crate) timeout: Duration,
     /// The headers that the filter sees only from trusted peers.
@@ -57,40 +59,10 @@ impl Rules {
     }
 
     /// Loads `earlier` settings from the store's note in place of these, which are from `file`.
-    ///
-    /// Whoever can write to the store can write a note. So the way to the store stays that of the
-    /// file, and so does encryption, if the earlier settings have none.
     pub fn fall_back(&self, earlier: Value, file: &File, options: &Options) -> Option<Self> {
-        let written = envoy_yaml::plain_json(&file.plugin(None).ok()?);
-        let mut written: Map<String, Value> = serde_json::from_slice(&written).ok()?;
-        let mut settings: Map<String, Value> = serde_json::from_value(earlier).ok()?;
-
-        let earlier_config = envoy_yaml::load_deployed(&serde_json::to_vec(&settings).ok()?)?;
-        let mut store = written
-            .remove("store")
-            .filter(|store| store.get("redis").is_some());
-        let redis = store.get_or_insert_with(|| serde_json::json!({ "redis": {} }));
-        let redis = redis.get_mut("redis")?.as_object_mut()?;
-        redis.remove("keyPrefix");
-        redis.insert(
-            "key_prefix".to_owned(),
-            earlier_config.redis()?.key_prefix.clone().into(),
-        );
-        settings.insert("store".to_owned(), store?);
-
-        let is_sealing = |config: &Config| {
-            config
-                .protect
-                .as_ref()
-                .is_some_and(|keys| keys.seal_with.is_some())
-        };
-        if is_sealing(&self.settings.config) && !is_sealing(&earlier_config) {
-            settings.insert("protect".to_owned(), written.remove("protect")?);
-        }
-
         let noted = File {
             name: "the store's note".to_owned(),
-            bytes: serde_json::to_vec(&settings).ok()?,
+            bytes: restore(earlier, file, &self.settings.config, &[])?,
         };
         let accepted = Accepted::new(&options.allow, &[file]).all();
         let rules = Self::complete(&noted, options, &accepted).ok()?;
@@ -141,8 +113,13 @@ impl Rules {
         warnings.dedup();
 
         let proxy = &options.proxy;
+        let mut risks = options.store_findings.clone();
         for found in run_warnings(file, &config, proxy.listen, &proxy.trust)? {
             if is_allowed(&found, &file.name, accepted) {
+                continue;
+            }
+            if found.code == Code::ScopeForgeable && found.needs_acceptance {
+                risks.push(found);
                 continue;
             }
             warnings.push(format!(
@@ -168,12 +145,19 @@ impl Rules {
         Ok(Self {
             settings: Loaded { json, config },
             section: source.run().map(Node::to_json),
-            store_findings: options.store_findings.clone(),
+            risks,
             warnings,
             timeout,
             forwarded_key,
             hidden_headers,
         })
+    }
+
+    /// Whether the section `run` has the upstream.
+    pub fn names_upstream(&self) -> bool {
+        self.section
+            .as_ref()
+            .is_some_and(|run| run.get("upstream").is_some())
     }
 
     /// Renders the bootstrap of this Envoy with these rules.

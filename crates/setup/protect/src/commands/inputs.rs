@@ -3,14 +3,18 @@
 use std::path::Path;
 
 use envoy_yaml::{File, Node, Span, XdsFile};
+use idempotency::config::Config;
 use idempotency_add_filter::read_xds_files;
 use idempotency_check::{Code, Finding, Severity};
 use idempotency_settings::{Completed, ConfigFile, EnvoySection};
+use serde_json::Value;
 
 use crate::accepted::Accepted;
 use crate::error::Error;
 use crate::folder::files::Files;
+use crate::folder::secrets;
 use crate::history::{Earlier, History, Origin};
+use crate::noted::settings::restore;
 use crate::notes::Notes;
 use crate::own::store::KEY_PREFIX_ADVICE;
 use crate::own::{Own, password};
@@ -50,6 +54,9 @@ impl<'a> Inputs<'a> {
             Some(last) => last.known_risks_of(&section.store),
             None => Some(Vec::new()),
         };
+        if let Some(last) = &files.last {
+            notes.lineage = last.lineage_of_next(&notes);
+        }
         Ok(Self {
             settings,
             section,
@@ -83,9 +90,9 @@ impl<'a> Inputs<'a> {
         }))
     }
 
-    /// What the folder says of earlier configurations. `was_served` is whether the store has been in
-    /// use, or `None` if it has not been asked.
-    pub fn history(&self, was_served: Option<bool>) -> History<'_> {
+    /// What the folder says of the configurations before `next`. `was_served` is whether the store has
+    /// been in use, or `None` if it has not been asked.
+    pub fn history(&self, next: &Protected, was_served: Option<bool>) -> History<'_> {
         let mut history = History::default();
 
         if let Some(last) = &self.files.last {
@@ -97,8 +104,46 @@ impl<'a> Inputs<'a> {
         history
             .doubts
             .extend(output_under_another_name(&self.files));
+        history.doubts.extend(self.disclosures(next));
         history
     }
+
+    /// The sources of which `next` would show new text to more users.
+    fn disclosures(&self, next: &Protected) -> Vec<Finding> {
+        let Files {
+            bootstrap, last, ..
+        } = &self.files;
+        let last = last.as_ref().map(|last| &last.file);
+        let settings = self.settings.plugin.as_written().to_json().to_string();
+
+        [
+            (&bootstrap.name, &*bootstrap.lossy_text()),
+            (&self.settings.file.name, &settings),
+        ]
+        .into_iter()
+        .filter_map(|(source, copied)| secrets::check(source, copied, last, &next.file))
+        .filter(|finding| !self.accepted.covers_risk(finding))
+        .collect()
+    }
+}
+
+/// Plans the output of `settings`, but with the filter's `earlier` settings from the store's note.
+pub fn plan_with_noted(
+    settings: &File,
+    earlier: Value,
+    current: &Config,
+    module: &'static [u8],
+) -> Result<Protected, Error> {
+    // `protect` fills these in.
+    let kept = ["execute_cluster", "execute_if", "execute_else"];
+    let bytes = restore(earlier, settings, current, &kept);
+    let file = File {
+        name: settings.name.clone(),
+        bytes: bytes
+            .ok_or_else(|| Error::usage("the settings in the store's note can't be read"))?,
+    };
+
+    Inputs::read(&ConfigFile::parse(file, None)?, &[], module)?.plan()
 }
 
 /// Tries what `protect` will do with settings that `init` has yet to write, and returns the user's

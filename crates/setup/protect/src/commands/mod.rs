@@ -9,6 +9,6 @@ mod run_store;
 pub mod snippet;
 mod validate;
 
-pub use self::inputs::{Inputs, risks_of_new_settings};
+pub use self::inputs::{Inputs, plan_with_noted, risks_of_new_settings};
 pub use self::run_file::RunLoader;
 pub use self::validate::validate;

@@ -1,12 +1,13 @@
 //! `idempotency protect`, for the user's own bootstrap.
 
-use idempotency_check::Finding;
+use idempotency_check::{Code, Finding};
 
 use super::inputs::Inputs;
 use crate::decide::{Next, Verdict, Way, decide};
 use crate::error::Error;
 use crate::history::{Earlier, Origin};
-use crate::journal::{self, Note};
+use crate::journal::{self, Note, comparable};
+use crate::lineage::Lineage;
 use crate::noted::Noted;
 use crate::protected::Protected;
 use crate::running::{Deployed, Reload};
@@ -31,6 +32,7 @@ pub struct Protection<'a> {
 struct Answers {
     noted: Vec<Noted>,
     was_served: Option<bool>,
+    is_new_store: bool,
     notes: Vec<String>,
 }
 
@@ -49,7 +51,11 @@ pub fn protect<'a>(inputs: &mut Inputs<'a>, is_offline: bool) -> Result<Protecti
 
     let dump = deployed.dump(inputs.files.last.as_ref())?;
     // A store that fails has its own error.
-    let mut history = inputs.history(answers.was_served.or(store_error.as_ref().map(|_| true)));
+    let mut history = inputs.history(
+        &next,
+        answers.was_served.or(store_error.as_ref().map(|_| true)),
+    );
+    history.is_new_store = answers.is_new_store;
     history.noted = answers.noted;
     history.doubts.extend(deployed.other_store(&next));
     history
@@ -72,9 +78,12 @@ pub fn protect<'a>(inputs: &mut Inputs<'a>, is_offline: bool) -> Result<Protecti
 
     let mut reload = None;
     if !verdict.is_refused() {
+        let lineage = lineage_with_noted(&inputs.notes.lineage, &history.noted, &next);
         let codes = Some(probe.codes());
-        if !is_offline && codes != inputs.notes.store_findings {
+        if !is_offline && (codes != inputs.notes.store_findings || lineage != inputs.notes.lineage)
+        {
             inputs.notes.store_findings = codes;
+            inputs.notes.lineage = lineage;
             next = inputs.plan()?;
         }
 
@@ -95,6 +104,20 @@ pub fn protect<'a>(inputs: &mut Inputs<'a>, is_offline: bool) -> Result<Protecti
     })
 }
 
+/// Adds the `noted` settings whose changes a start would otherwise take for unaccepted.
+fn lineage_with_noted(lineage: &Lineage, noted: &[Noted], next: &Protected) -> Lineage {
+    let mut lineage = lineage.clone();
+
+    if let Some(new) = comparable(&next.settings.json) {
+        for earlier in noted {
+            if !lineage.has(&earlier.digest) && !earlier.unaccepted_changes(&new, &[]).is_empty() {
+                lineage.add(earlier.digest.clone());
+            }
+        }
+    }
+    lineage
+}
+
 fn ask_store(
     probe: &mut Probe<'_>,
     inputs: &Inputs<'_>,
@@ -106,13 +129,27 @@ fn ask_store(
     probe.ask(config)?;
 
     // The note is all that is left to compare with if the last output is missing and no Envoy runs.
-    match read_note(inputs, next) {
+    let noted = read_note(inputs, next);
+    let has_no_note = noted.as_ref().is_ok_and(Vec::is_empty);
+    match noted {
         Ok(noted) => answers.noted = noted,
         Err(why) if last.is_none() => answers.notes.push(format!(
             "the settings that `run` may have noted in the store can't be read, so a change since then goes \
              unnoticed: {why}"
         )),
         Err(_) => {}
+    }
+
+    if probe
+        .findings
+        .iter()
+        .any(|risk| risk.code == Code::StoreDurability)
+    {
+        let urls = &inputs.section.store.urls;
+        let has_store =
+            last.is_some_and(|last| last.store().is_none_or(|store| store.urls == *urls));
+        // An Envoy that the user starts leaves records, but no note.
+        answers.is_new_store = !has_store || (has_no_note && !probe.was_served(config)?);
     }
 
     if let Some(last) = last.filter(|last| last.hides_store()) {

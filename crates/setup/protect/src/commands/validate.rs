@@ -24,6 +24,7 @@ pub fn validate(
     let origin = Origin::Named;
     let mut history = History::default();
     history.files.push(Earlier { tree, origin });
+    history.doubts.clone_from(&validation.doubts);
     if compares_stores {
         history.run_stores = run_store::compare_all(tree, &validation.set);
     }

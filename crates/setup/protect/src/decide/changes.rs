@@ -56,13 +56,16 @@ pub fn find<'a>(
     };
 
     for earlier in &history.files {
-        search.compare_files(*earlier);
+        match (earlier.origin, next) {
+            (Origin::Served(served), Next::Planned(next)) if next.follows(served) => {}
+            _ => search.compare_files(*earlier),
+        }
     }
     if let Next::Planned(next) = next {
         if let Some(running) = running {
             search.compare_running(running, next);
         }
-        search.compare_noted(&history.latest(running), next);
+        search.compare_noted(running, next);
     }
     for doubt in &history.doubts {
         search.add(Change::from(doubt.clone()));
@@ -78,9 +81,12 @@ impl Search<'_> {
     fn compare_files(&mut self, earlier: Earlier<'_>) {
         let comments = match self.way {
             Way::Against | Way::Snippet => Comments::All,
-            Way::Protect | Way::Start | Way::Hangup | Way::Watcher | Way::Fallback => {
-                Comments::OfFileButForChanges
-            }
+            Way::Protect
+            | Way::Start
+            | Way::Deployed
+            | Way::Hangup
+            | Way::Watcher
+            | Way::Fallback => Comments::OfFileButForChanges,
         };
         let stores = &self.history.run_stores;
         let found = compare(
@@ -138,22 +144,34 @@ impl Search<'_> {
         }
     }
 
-    /// The `latest` settings have been compared already, and their own changes were accepted.
-    fn compare_noted(&mut self, latest: &[&Protected], next: &Protected) {
-        if self.history.noted.is_empty() {
+    /// The last output and the `running` settings have been compared already.
+    fn compare_noted(&mut self, running: Option<&Protected>, next: &Protected) {
+        let history = self.history;
+        if history.noted.is_empty() {
             return;
         }
         let comparable = |protected: &Protected| comparable(&protected.settings.json);
-        let latest: Vec<Config> = latest.iter().copied().filter_map(comparable).collect();
         let Some(new) = comparable(next) else { return };
+        let last = history.last_output();
+        let (of_running, of_last) = (running.and_then(comparable), last.and_then(comparable));
 
-        let mut known: HashSet<String> = latest
-            .iter()
+        let mut known: HashSet<String> = (of_running.iter().chain(&of_last))
             .flat_map(|old| noted::changes(old, &new, Relation::SameProcess))
             .map(|change| change.id)
             .collect();
-        for earlier in &self.history.noted {
-            for change in noted::without_repeats(earlier.unaccepted_changes(&new, &latest)) {
+        for earlier in &history.noted {
+            if self.way == Way::Deployed && history.has_judged(next, earlier) {
+                continue;
+            }
+
+            // The changes that these settings make were accepted. Git may have put the last output back.
+            let is_judged = last.is_some_and(|last| history.has_judged(last, earlier));
+            let judged = of_running
+                .iter()
+                .chain(of_last.iter().filter(|_| is_judged));
+            let accepted: Vec<Config> = judged.cloned().collect();
+
+            for change in noted::without_repeats(earlier.unaccepted_changes(&new, &accepted)) {
                 if known.insert(change.id.clone()) {
                     self.add(of_noted(change, earlier));
                 }

@@ -30,6 +30,8 @@ pub enum Way {
     Snippet,
     /// `run` reads the settings at its start.
     Start,
+    /// A start finds an output of `protect`, which may be an older one than has served.
+    Deployed,
     Hangup,
     /// `run` has seen its file change.
     Watcher,
@@ -97,7 +99,7 @@ pub fn decide(
     if let Next::Planned(next) = next
         && refusals.iter().all(|refusal| refusal.needs_acceptance)
     {
-        refusals.extend(risks::find_new(way, next, history.last_output(), accepted));
+        refusals.extend(risks::find_new(way, next, history, accepted));
     }
 
     for refusal in &mut refusals {
@@ -130,7 +132,7 @@ impl Way {
         match self {
             _ if finding.severity == Severity::Note => false,
             Self::Snippet => false,
-            Self::Against => is_certain,
+            Self::Against => is_certain || finding.code == Code::NotCompared,
             // The user reads the warnings. Switching the filter off must always work.
             Self::Protect => {
                 is_certain || is_other_store || (finding.needs_acceptance && next.is_active())
@@ -142,6 +144,9 @@ impl Way {
             }
             // Nobody reads a warning, and `protect` is there to apply the change.
             Self::Start | Self::Hangup | Self::Watcher => true,
+            Self::Deployed => {
+                is_certain || is_other_store || (finding.change.is_some() && may_run_again(finding))
+            }
             // The records may have been moved to the other store.
             Self::Fallback => is_other_store || (is_certain && change.may_have_records),
         }

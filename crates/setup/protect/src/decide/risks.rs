@@ -8,9 +8,11 @@ use idempotency_check::{Code, Finding, findings_in};
 
 use super::Way;
 use crate::accepted::Accepted;
+use crate::history::History;
 use crate::protected::Protected;
 
-const OF_STORE: [Code; 3] = [
+const OF_STORE: [Code; 4] = [
+    Code::StoreDurability,
     Code::StoreEviction,
     Code::StorePersistence,
     Code::StoreReplica,
@@ -19,14 +21,16 @@ const OF_STORE: [Code; 3] = [
 pub fn find_new(
     way: Way,
     next: &Protected,
-    last: Option<&Protected>,
+    history: &History<'_>,
     accepted: &Accepted,
 ) -> Vec<Finding> {
+    let last = history.last_output();
     let mut new = Vec::new();
 
     // Switching the filter off must always work.
     if next.settings.config.active_rules().next().is_some() {
-        let open = accepted.missing_for(next.findings.clone());
+        let mut open = accepted.missing_for(next.findings.clone());
+        open.retain(|risk| history.is_new_store || !stops_only_set_up(risk.code, next));
         let (of_store, of_file) = open
             .into_iter()
             .partition(|risk| OF_STORE.contains(&risk.code));
@@ -45,6 +49,12 @@ pub fn find_new(
         );
     }
     new
+}
+
+/// Whether a store that is in use gets only a warning of this risk. The built-in bootstrap has no output
+/// to remember that a replica is known.
+fn stops_only_set_up(risk: Code, next: &Protected) -> bool {
+    risk == Code::StoreDurability || (risk == Code::StoreReplica && next.built_in.is_some())
 }
 
 fn new_in_file(mut risks: Vec<Finding>, last: Option<&Protected>) -> Vec<Finding> {

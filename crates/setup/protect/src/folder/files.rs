@@ -7,7 +7,7 @@ use envoy_yaml::{File, InputError, is_same_place, limits};
 use idempotency_settings::EnvoySection;
 
 use super::ownership::SharedOutput;
-use super::{module, replace_file, search, secrets};
+use super::{module, replace_file, search};
 use crate::error::Error;
 use crate::protected::Protected;
 use crate::text::{has_content, is_one_file, sources};
@@ -49,8 +49,6 @@ impl Files {
         let last_module = read_module(&module, &bootstrap)?;
 
         let last = read_last(&output, settings)?;
-        let last_file = last.as_ref().map(|last| &last.file);
-        secrets::check(&bootstrap, &output, last_file)?;
 
         let earlier_output = match last {
             Some(_) => None,
@@ -78,6 +76,18 @@ impl Files {
     /// Writes the module and the output. Both are complete beside their places before either is
     /// replaced, so a full disk or a closed folder changes neither.
     pub fn write(&self, text: &[u8]) -> Result<(), Error> {
+        // Git, or a command on another machine, takes no lock.
+        let is_as_compared = match &self.last {
+            Some(last) => self.has_output(&last.file.bytes),
+            None => !has_content(&self.output),
+        };
+        if !is_as_compared {
+            return Err(Error::usage(format!(
+                "nothing was written, because something else has just changed {}. Try again",
+                self.output.display()
+            )));
+        }
+
         let failed = |setting: &str, path: &Path, error: io::Error| {
             Error::usage(format!("envoy.{setting}: {}: {error}", path.display()))
         };

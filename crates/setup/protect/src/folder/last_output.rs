@@ -140,6 +140,11 @@ impl LastOutput {
         self.notes.as_ref().map(|notes| &notes.store)
     }
 
+    /// The file of settings that its notes name.
+    pub fn source(&self) -> Option<PathBuf> {
+        Some(self.folder.join(&self.notes.as_ref()?.source))
+    }
+
     /// The address of the store service, if Envoy calls it where it listens, on this machine.
     pub fn local_store_service(&self) -> Option<SocketAddr> {
         let listen = self.store()?.service?;

@@ -40,7 +40,8 @@ pub fn noted(history: &ConfigHistory, service: &Service, new: &Config) -> Vec<No
             accepted: old.entry.accepted.keys().cloned().collect(),
             successors: successors.map(|other| other.config.clone()).collect(),
             separation: (old.relation < Relation::SameFile).then_some(separation),
-            ..Noted::new(old.config.clone(), old.relation)
+            is_last: last.is_some_and(|last| std::ptr::eq(last, old.entry)),
+            ..Noted::new(old.config.clone(), &old.entry.settings, old.relation)
         }
     };
     entries.iter().map(to_noted).collect()
@@ -53,7 +54,30 @@ pub fn last_enforced<'h>(
     new: &Config,
 ) -> Option<&'h Value> {
     let entries = entries(history, service, new);
-    Some(&enforced_last(&entries)?.entry.settings)
+    let last = enforced_last(&entries).or_else(|| of_other_pod(&entries, service, new))?;
+    Some(&last.entry.settings)
+}
+
+/// The user's own Envoy on a new machine has no entry. One with the same namespaces is of the same
+/// application, if it covers all that the `new` settings do.
+fn of_other_pod<'e, 'h>(
+    entries: &'e [Entry<'h>],
+    service: &Service,
+    new: &Config,
+) -> Option<&'e Entry<'h>> {
+    let covers_as_much = |other: &&Entry<'_>| {
+        let changes = noted::compare(new, &other.config);
+        changes
+            .iter()
+            .all(|change| change.kind.code() != Code::ChangedCoverage)
+    };
+
+    entries
+        .iter()
+        .filter(|other| !service.has_one_upstream && other.entry.upstream == service.upstream)
+        .filter(|other| other.config.enforced_rules().next().is_some())
+        .filter(covers_as_much)
+        .max_by_key(|other| !other.entry.is_replaced())
 }
 
 /// Notes in each entry the changes that the running `settings` make to it, if the user has accepted

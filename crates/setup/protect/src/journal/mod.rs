@@ -30,11 +30,11 @@ use idempotency_sql_store::Location;
 
 use self::config_history::{ConfigHistory, Instance, LEASE};
 pub use self::configuration::Configuration;
-pub use self::note::Note;
+pub use self::note::{Note, Risks};
 pub use self::service::{EarlierSettings, Service};
 use crate::error::Error;
 pub use crate::noted::settings::comparable;
-use crate::noted::settings::without_secrets;
+use crate::noted::settings::{load, without_secrets};
 
 /// How long to wait for each answer of the store.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
@@ -130,7 +130,13 @@ impl Journal {
         }
 
         let _ = self.update_history(configuration, |history, _, now| {
-            history.leave(&self.instance, has_written, now);
+            // Without its entry, the next start would have to confirm the other upstreams again.
+            let is_confirmed = load(&configuration.settings).is_some_and(|config| {
+                self.instance
+                    .service
+                    .shares_records_with_others(history, &config)
+            });
+            history.leave(&self.instance, has_written || is_confirmed, now);
         });
     }
 

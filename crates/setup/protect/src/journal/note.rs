@@ -7,24 +7,27 @@ use std::time::Duration;
 use envoy_yaml::Loaded;
 use idempotency::config::Config;
 use idempotency_check::Finding;
-use idempotency_records::session::{self, Session};
+use idempotency_records::session;
 use idempotency_records::store::Store;
-use idempotency_redis_client::Role;
 use idempotency_sql_store::{Inspection, Location, Postgres};
 use serde_json::Value;
 
 use super::config_history::{ConfigHistory, Service};
 use super::in_postgres::Row;
 use super::in_redis::Hash;
+use super::service::shares_records;
 use super::{TIMEOUT, acceptances, adopt_other_prefixes, connect, read_history};
 use crate::error::Error;
 use crate::noted::settings::load;
 use crate::noted::settings::{comparable, with_constants};
 use crate::noted::{Noted, Relation, key_prefix};
-use crate::store::{RedisPrimaries, findings, is_in_cluster, with_topology};
+use crate::store::{RedisPrimaries, Uninspected, findings, open_all, with_topology};
 
 /// The limit for all steps together, since a name's lookup has none of its own.
 const DEADLINE: Duration = TIMEOUT.saturating_mul(2);
+
+/// What a store says about itself.
+pub type Risks = Result<Vec<Finding>, Uninspected>;
 
 /// The configurations that `run` has noted in a store, and whose records may still exist.
 pub struct Note(Content);
@@ -89,13 +92,13 @@ impl Note {
         Ok(Self::read(store, prefix, None)?.noted(&service, next))
     }
 
-    /// Like [`Self::read`], but the same connection also adds to `risks` the ways in which the store
+    /// Like [`Self::read`], but the same connection also sets `risks` to the ways in which the store
     /// can lose records. It does so even if the note can't be read.
     pub fn read_with_risks(
         store: &Store,
         config: &Config,
         is_behind_service: bool,
-        risks: &mut Vec<Finding>,
+        risks: &mut Risks,
     ) -> Result<Self, Error> {
         let key_prefix = key_prefix(config).unwrap_or_default();
 
@@ -126,20 +129,32 @@ impl Note {
         !sharing.is_empty() && !sharing.iter().any(|entry| entry.has_file_of(&service))
     }
 
+    /// Whether other upstreams use a namespace of `config`, and that of this service never has.
+    pub fn has_only_other_upstreams(&self, service: &Service, config: &Config) -> bool {
+        let Content::Shared(history) = &self.0 else {
+            return false;
+        };
+        let mut entries = history.entries.iter();
+
+        entries.all(|entry| entry.upstream != service.upstream)
+            && service.shares_records_with_others(history, config)
+    }
+
     /// Returns what the `next` settings of this service must be compared with.
     pub fn noted(&self, service: &Service, next: &Loaded) -> Vec<Noted> {
         match &self.0 {
             Content::Shared(history) => acceptances::noted(history, service, &next.config),
             Content::File { with_records, last } => {
                 let successors = Vec::from_iter(last.as_deref().and_then(comparable));
-                let to_noted = |config| Noted {
-                    successors: successors.clone(),
-                    separation: Some("--store"),
-                    ..Noted::new(config, Relation::SameFile)
+                let to_noted = |json: &String| {
+                    Some(Noted {
+                        successors: successors.clone(),
+                        separation: Some("--store"),
+                        ..Noted::read(json, Relation::SameFile)?
+                    })
                 };
 
-                let configs = with_records.iter().filter_map(|json| comparable(json));
-                configs.map(to_noted).collect()
+                with_records.iter().filter_map(to_noted).collect()
             }
         }
     }
@@ -191,43 +206,26 @@ fn inspect_redis(
     redis: &session::Store,
     key_prefix: &str,
     is_behind_service: bool,
-    risks: &mut Vec<Finding>,
+    risks: &mut Risks,
 ) -> Result<ConfigHistory, Error> {
-    let mut session = Session::open(redis.clone())?;
-    // `run` finds out by itself that a server is a node of a cluster, and warns of its risks.
-    let is_undeclared_cluster =
-        redis.access.role != Role::ClusterNodes && is_in_cluster(session.seed());
-    if is_undeclared_cluster {
-        session.find_shards()?;
-    }
-
-    let mut hash = Hash::new(session, redis.clone(), key_prefix);
+    let mut hash = Hash::new(open_all(redis.clone())?, redis.clone(), key_prefix);
     let history = read_history(&mut hash);
 
-    if !is_undeclared_cluster && let Ok(primaries) = RedisPrimaries::inspect(hash.into_session()) {
-        risks.extend(primaries.all_findings(is_behind_service));
-    }
+    let primaries = RedisPrimaries::inspect(hash.into_session());
+    *risks = primaries.map(|primaries| primaries.all_findings(is_behind_service));
     Ok(history?.0)
 }
 
 fn inspect_postgres(
     server: &Postgres,
     key_prefix: &str,
-    risks: &mut Vec<Finding>,
+    risks: &mut Risks,
 ) -> Result<ConfigHistory, Error> {
     let inspection = Inspection::open(server, TIMEOUT)?;
-    if let Ok(standbys) = inspection.standbys() {
-        risks.extend(findings::of_standbys(standbys));
-    }
+    *risks = findings::of_postgres(&inspection).map_err(Uninspected::from);
 
     match inspection.into_backend()? {
         Some(backend) => Ok(read_history(&mut Row::new(backend, key_prefix))?.0),
         None => Ok(ConfigHistory::default()),
     }
-}
-
-fn shares_records(old: &Config, new: &Config) -> bool {
-    let is_used = |name: &str| old.active_rules().any(|rule| rule.namespace == name);
-
-    key_prefix(old) == key_prefix(new) && new.active_rules().any(|rule| is_used(&rule.namespace))
 }

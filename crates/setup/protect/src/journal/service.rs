@@ -85,6 +85,21 @@ impl Service {
         }
     }
 
+    /// Whether an entry with another upstream uses a namespace of `config`.
+    pub(super) fn shares_records_with_others(
+        &self,
+        history: &ConfigHistory,
+        config: &Config,
+    ) -> bool {
+        let others = history
+            .entries
+            .iter()
+            .filter(|entry| entry.upstream != self.upstream);
+        let mut configs = others.filter_map(|entry| load(&entry.settings));
+
+        self.has_one_upstream && configs.any(|other| shares_records(&other, config))
+    }
+
     /// Returns this service's other configurations in a history in which `settings` were just
     /// entered.
     pub(super) fn earlier(
@@ -170,6 +185,13 @@ fn is_of_another_service(
     versions(current, other)
         .iter()
         .any(|ours| theirs.iter().any(|one| ours.has_run_beside(one)))
+}
+
+/// Whether both write into one namespace, in any mode.
+pub(super) fn shares_records(old: &Config, new: &Config) -> bool {
+    let is_used = |name: &str| old.active_rules().any(|rule| rule.namespace == name);
+
+    key_prefix(old) == key_prefix(new) && new.active_rules().any(|rule| is_used(&rule.namespace))
 }
 
 /// Containers of different services have the same paths, so a path counts only with its machine.

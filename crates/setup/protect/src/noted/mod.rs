@@ -11,9 +11,14 @@ use idempotency_check::change::{self, Change, ChangeKind, Deployment, Version};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::lineage::Digest;
+
 /// Earlier settings whose records may still exist.
 pub struct Noted {
     pub(crate) config: Config,
+    pub(crate) digest: Digest,
+    /// Whether they are the ones that this service has enforced last.
+    pub(crate) is_last: bool,
     pub(crate) relation: Relation,
     /// The IDs of the changes to them that the user has accepted.
     pub(crate) accepted: Vec<String>,
@@ -59,13 +64,20 @@ pub struct Effect {
 impl Noted {
     /// Settings that this process has served. `None` if they can't be read.
     pub fn served(json: &str) -> Option<Self> {
-        let config = settings::comparable(json)?;
-        Some(Self::new(config, Relation::SameProcess))
+        Self::read(json, Relation::SameProcess)
     }
 
-    pub(crate) const fn new(config: Config, relation: Relation) -> Self {
+    pub(crate) fn read(json: &str, relation: Relation) -> Option<Self> {
+        let settings = settings::without_secrets(json);
+        Some(Self::new(settings::load(&settings)?, &settings, relation))
+    }
+
+    /// `config` is what `settings` say.
+    pub(crate) fn new(config: Config, settings: &Value, relation: Relation) -> Self {
         Self {
             config,
+            digest: Digest::of_settings(settings),
+            is_last: false,
             relation,
             accepted: Vec::new(),
             successors: Vec::new(),

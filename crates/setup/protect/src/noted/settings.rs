@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use envoy_yaml::File;
 use idempotency::config::Config;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
 use super::digest;
 
@@ -60,4 +61,46 @@ pub fn with_constants(noted: &Value, current: &str) -> Option<Value> {
         None => is_complete = false,
     });
     is_complete.then_some(settings)
+}
+
+/// Makes a file of settings from `earlier` ones in a note, to take the place of `file`, which says
+/// `current`. It has the section `envoy` of that file, and the fields that are to be `kept`.
+///
+/// Whoever can write to the store can write a note. So the way to the store stays that of the file, and
+/// so does encryption, if the earlier settings have none.
+pub fn restore(earlier: Value, file: &File, current: &Config, kept: &[&str]) -> Option<Vec<u8>> {
+    let plugin = file.plugin(None).ok()?;
+    let mut written: Map<String, Value> =
+        serde_json::from_slice(&envoy_yaml::plain_json(&plugin)).ok()?;
+    let earlier_config = load(&earlier)?;
+    let mut settings: Map<String, Value> = serde_json::from_value(earlier).ok()?;
+
+    let store = written
+        .remove("store")
+        .filter(|store| store.get("redis").is_some());
+    let mut store = store.unwrap_or_else(|| json!({ "redis": {} }));
+    let redis = store.get_mut("redis")?.as_object_mut()?;
+    redis.remove("keyPrefix");
+    let key_prefix = earlier_config.redis()?.key_prefix.clone();
+    redis.insert("key_prefix".to_owned(), key_prefix.into());
+    settings.insert("store".to_owned(), store);
+
+    let is_sealing = |config: &Config| {
+        let protect = config.protect.as_ref();
+        protect.is_some_and(|keys| keys.seal_with.is_some())
+    };
+    if is_sealing(current) && !is_sealing(&earlier_config) {
+        settings.insert("protect".to_owned(), written.remove("protect")?);
+    }
+
+    for name in kept {
+        settings.remove(*name);
+        settings.extend(written.remove_entry(*name));
+    }
+    settings.extend(
+        plugin
+            .envoy()
+            .map(|section| ("envoy".to_owned(), section.to_json())),
+    );
+    serde_json::to_vec(&settings).ok()
 }

@@ -1,7 +1,17 @@
 //! Reads and edits Envoy's messages as JSON, in each spelling that Envoy accepts.
 
+use envoy_yaml::Node;
 use idempotency::config::camel_case;
 use serde_json::{Value, json};
+
+use crate::obstacle::Obstacle;
+
+/// Reads a file as Envoy would.
+pub fn parse(bytes: &[u8]) -> Result<Node, Obstacle> {
+    let text = idempotency_transport::text::decode(bytes).ok();
+    text.and_then(|text| Node::parse_for_envoy(&text))
+        .ok_or(Obstacle::AmbiguousYaml)
+}
 
 /// A field by its proto name or in camel case. Envoy takes `null` for an absent one.
 pub fn field<'v>(message: &'v Value, name: &str) -> Option<&'v Value> {

@@ -5,6 +5,7 @@
 //! file. [`envoy_yaml::split`] undoes the split for those who read Envoy's dump.
 
 mod breakers;
+mod controls;
 mod earlier_routes;
 mod json;
 mod obstacles;
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+pub use self::controls::{Controls, GATE_KEY};
 pub use self::part::{Part, PartKind};
 use self::pieces::Pieces;
 pub use self::progress::{Failure, Progress, Step};

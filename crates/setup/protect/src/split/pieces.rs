@@ -8,7 +8,7 @@ use envoy_templates::blocks::Pinning;
 use envoy_yaml::split::{
     ADDED_CLUSTERS, COPY_SEPARATOR, IDLE_TIMEOUT, NAMESPACE, NOTES, TABLE_NAME, VALIDATE_CLUSTERS,
 };
-use envoy_yaml::{Node, PROTECT_NOTES};
+use envoy_yaml::{PROTECT_NOTES, spells_field};
 use idempotency::config::{self, Config};
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ use super::{breakers, json, obstacles};
 use crate::obstacle::Obstacle;
 
 /// The name of the filter, with which those of our other filters begin.
-const OURS: &str = "idempotency";
+pub const OURS: &str = "idempotency";
 /// These filters carry the ID of a whole route table, which can't change in two listeners at once.
 /// They stay in their listeners, so that a change of such a table needs a restart.
 const OF_TABLE_ID: &str = "idempotency_table";
@@ -48,10 +48,7 @@ struct Cutter<'a> {
 
 impl Pieces {
     pub fn new(output: &[u8], folder: &Path, arguments: &[OsString]) -> Result<Self, Obstacle> {
-        let document = idempotency_transport::text::decode(output)
-            .ok()
-            .and_then(|text| Node::parse_for_envoy(&text))
-            .ok_or(Obstacle::AmbiguousYaml)?;
+        let document = json::parse(output)?;
         let mut fixed = document.to_json();
         obstacles::check_bootstrap(&fixed, arguments)?;
         let has_own_xds = XDS_SOURCES.iter().any(|name| json::has_below(&fixed, name));
@@ -135,27 +132,9 @@ impl Cutter<'_> {
     fn cut_listener(&mut self, listener: &mut Value) -> Result<(), Obstacle> {
         let is_execution = is_execution_listener(listener);
 
-        for chain in json::items_mut(listener, "filter_chains") {
-            self.cut_chain(chain, is_execution)?;
+        for manager in managers(listener) {
+            self.cut_manager(manager, is_execution)?;
         }
-        match json::field_mut(listener, "default_filter_chain") {
-            Some(chain) => self.cut_chain(chain, is_execution),
-            None => Ok(()),
-        }
-    }
-
-    fn cut_chain(&mut self, chain: &mut Value, is_execution: bool) -> Result<(), Obstacle> {
-        for filter in json::items_mut(chain, "filters") {
-            // The second is that of a `TypedStruct`.
-            for path in [&["typed_config"][..], &["typed_config", "value"]] {
-                if let Some(manager) = json::at_mut(filter, path)
-                    && json::field(manager, "http_filters").is_some()
-                {
-                    self.cut_manager(manager, is_execution)?;
-                }
-            }
-        }
-
         Ok(())
     }
 
@@ -267,6 +246,32 @@ impl Cutter<'_> {
     fn source(&self, file: &str) -> Value {
         json!({ "path_config_source": { "path": self.folder.join(file).to_string_lossy() } })
     }
+}
+
+/// The connection managers of a listener, with those of its default chain last.
+pub fn managers(listener: &mut Value) -> Vec<&mut Value> {
+    json::items_mut(listener, "filter_chains");
+    let (mut chains, mut default_chain) = (Vec::new(), None);
+    for (name, value) in listener.as_object_mut().into_iter().flatten() {
+        if spells_field(name, "filter_chains") {
+            chains.extend(value.as_array_mut().into_iter().flatten());
+        } else if spells_field(name, "default_filter_chain") {
+            default_chain = Some(value);
+        }
+    }
+
+    let chains = chains.into_iter().chain(default_chain);
+    let filters = chains.flat_map(|chain| json::items_mut(chain, "filters"));
+    filters.filter_map(manager_of).collect()
+}
+
+fn manager_of(filter: &mut Value) -> Option<&mut Value> {
+    let is_manager = |message: &Value| json::field(message, "http_filters").is_some();
+    // The second is that of a `TypedStruct`.
+    let mut paths = [&["typed_config"][..], &["typed_config", "value"]].into_iter();
+
+    let path = paths.find(|path| json::at(filter, path).is_some_and(is_manager))?;
+    json::at_mut(filter, path)
 }
 
 /// Whether the part is the idempotency filter itself, and none of our others.

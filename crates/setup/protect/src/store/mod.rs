@@ -9,25 +9,27 @@ mod redis;
 use std::time::Duration;
 
 use idempotency_check::Finding;
-use idempotency_records::session::Session;
-use idempotency_settings::Store;
+use idempotency_records::store::Store;
+use idempotency_sql_store::{Inspection, Location};
 
 pub use self::probe::Probe;
-pub use self::redis::{Redis, RedisPrimaries};
-pub(crate) use self::redis::{is_in_cluster, with_topology};
+pub use self::redis::{Redis, RedisPrimaries, Uninspected};
+pub(crate) use self::redis::{open_all, with_topology};
+use crate::error::Error;
 
-/// The store need not exist yet, so nobody waits long for it.
-const STORE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The ways in which a store can lose records, or `None` if it can't be asked.
-pub fn risks(store: &Store, is_behind_service: bool) -> Option<Vec<Finding>> {
+/// The ways in which a store can lose records.
+pub fn risks(store: &Store, is_behind_service: bool) -> Result<Vec<Finding>, Uninspected> {
     match store {
-        Store::Unnamed => None,
         Store::Redis(redis) => {
-            let session = Session::open(redis.session(STORE_TIMEOUT).ok()?).ok()?;
-            let primaries = RedisPrimaries::inspect(session).ok()?;
-            Some(primaries.all_findings(is_behind_service))
+            Ok(RedisPrimaries::ask((**redis).clone())?.all_findings(is_behind_service))
         }
-        Store::Database(database) => findings::of_database(&database.location, STORE_TIMEOUT).ok(),
+        Store::Database { location, timeout } => Ok(risks_of_database(location, *timeout)?),
+    }
+}
+
+fn risks_of_database(location: &Location, timeout: Duration) -> Result<Vec<Finding>, Error> {
+    match location {
+        Location::Postgres(server) => findings::of_postgres(&Inspection::open(server, timeout)?),
+        Location::File(_) => Ok(Vec::new()),
     }
 }

@@ -8,14 +8,13 @@ use envoy_yaml::{InputError, Plugin};
 use idempotency::config::Config;
 use idempotency_check::Finding;
 use idempotency_records::scan::Selection;
-use idempotency_records::session::Session;
 use idempotency_records::store::Records;
 use idempotency_settings::{Client, Database, EnvoySection, RedisStore, Store, StoreArgs};
 use idempotency_transport::read_password;
 
 use super::capacity::{self, Server};
 use super::redis::{Redis, RedisPrimaries};
-use super::{acl, findings};
+use super::{acl, risks_of_database};
 use crate::error::Error;
 use crate::own::link::DEFAULT_CA;
 
@@ -83,13 +82,12 @@ impl<'a> Probe<'a> {
             }
             Store::Redis(redis) => {
                 let store = redis.session(TIMEOUT).map_err(with_remedy)?;
-                let session = Session::open(store).map_err(with_remedy)?;
-                let primaries = RedisPrimaries::inspect(session).map_err(with_remedy)?;
+                let primaries = RedisPrimaries::ask(store).map_err(with_remedy)?;
                 self.note_redis(&primaries);
             }
             Store::Database(database) => {
                 has_table(database)?;
-                let found = findings::of_database(&database.location, TIMEOUT);
+                let found = risks_of_database(&database.location, TIMEOUT);
                 self.findings = found.map_err(with_remedy)?;
             }
         }

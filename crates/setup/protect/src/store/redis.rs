@@ -1,6 +1,6 @@
 //! What a set-up learns from Redis before Envoy starts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use envoy_templates::address::Address;
 use idempotency::config::DEFAULT_KEY_PREFIX;
@@ -12,7 +12,7 @@ use idempotency_redis_client::endpoint::{Shard, endpoint_of};
 use idempotency_redis_client::{Certificates, Role};
 use idempotency_settings::RedisLogin;
 
-use super::findings as risks;
+use super::findings::{self as risks, Doubt};
 use crate::error::Error;
 
 /// A Redis that has accepted the credentials.
@@ -32,10 +32,28 @@ pub struct RedisPrimaries {
     pub max_bytes: Option<u64>,
     /// Whether a replica is connected to one of its primaries.
     pub has_replica: bool,
-    /// Eviction and a missing append-only file, which the user must accept.
+    /// Eviction, and what a crash can lose, which the user must accept.
     pub findings: Vec<Finding>,
     /// The other ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
+}
+
+/// Why a store's risks are unknown.
+#[derive(Debug, thiserror::Error)]
+pub enum Uninspected {
+    #[error("Redis at {0} is a replica: give the primary's address")]
+    Replica(String),
+    #[error(transparent)]
+    Unreachable(#[from] Error),
+}
+
+impl From<Uninspected> for Error {
+    fn from(why: Uninspected) -> Self {
+        match why {
+            Uninspected::Replica(_) => Self::store(why.to_string()),
+            Uninspected::Unreachable(error) => error,
+        }
+    }
 }
 
 /// A section of `INFO`. It is empty if the user lacks the permission.
@@ -98,26 +116,33 @@ impl Redis {
 }
 
 impl RedisPrimaries {
-    /// Fails if one of the servers is a replica.
-    pub fn inspect(session: Session) -> Result<Self, Error> {
+    /// Asks each primary, also if `store` is a node of a cluster without saying so.
+    pub fn ask(store: Store) -> Result<Self, Uninspected> {
+        Self::inspect(open_all(store)?)
+    }
+
+    pub(crate) fn inspect(session: Session) -> Result<Self, Uninspected> {
         let mut limits = Vec::new();
         let mut findings: Vec<Finding> = Vec::new();
         let mut is_too_old = false;
         let mut has_replica = false;
-        for node in &mut session.into_nodes()? {
+        for node in &mut session.into_nodes().map_err(Error::from)? {
             let replication = Info::read(node, "replication");
             if replication.get("role") == Some("slave") {
-                let name = node.name();
-                return Err(Error::store(format!(
-                    "Redis at {name} is a replica: give the primary's address"
-                )));
+                return Err(Uninspected::Replica(node.name().to_string()));
             }
 
             let replicas = replication.get("connected_slaves");
             has_replica |= replicas.is_some_and(|count| count != "0");
 
             let memory = Info::read(node, "memory");
-            for finding in find_losses(node, &memory) {
+            let mut losses = find_losses(node, &memory);
+            losses.extend(
+                replicas
+                    .is_none()
+                    .then(|| risks::durability(&Doubt::HiddenReplicas)),
+            );
+            for finding in losses {
                 if !findings.iter().any(|known| known.code == finding.code) {
                     findings.push(finding);
                 }
@@ -161,6 +186,17 @@ impl Info {
     }
 }
 
+/// Opens a session with all primaries of the store.
+pub(crate) fn open_all(store: Store) -> Result<Session, Error> {
+    let is_declared = store.access.role == Role::ClusterNodes;
+    let mut session = Session::open(store)?;
+
+    if !is_declared && is_in_cluster(session.seed()) {
+        session.find_shards()?;
+    }
+    Ok(session)
+}
+
 /// Returns the store as a cluster if its server is a node of one, which `run` needn't be told.
 pub(crate) fn with_topology(mut store: Store) -> Result<Store, Error> {
     if store.access.role != Role::ClusterNodes
@@ -171,7 +207,7 @@ pub(crate) fn with_topology(mut store: Store) -> Result<Store, Error> {
     Ok(store)
 }
 
-pub(crate) fn is_in_cluster(node: &mut Node) -> bool {
+fn is_in_cluster(node: &mut Node) -> bool {
     Info::read(node, "cluster").get("cluster_enabled") == Some("1")
 }
 
@@ -204,17 +240,40 @@ fn names<'a>(seed: &Address, shards: impl Iterator<Item = &'a Shard>) -> Vec<Add
         .collect()
 }
 
-/// Finds out whether this node may evict records, or keeps no append-only file.
+/// Finds out whether this node may evict records, or lose them in a crash.
 fn find_losses(node: &mut Node, memory: &Info) -> Vec<Finding> {
     let bytes = memory.get("maxmemory").unwrap_or_default();
     let policy = memory.get("maxmemory_policy").unwrap_or_default();
-    let eviction = Eviction::from_info(bytes.as_bytes(), policy.as_bytes());
-    let mut findings = Vec::from_iter(risks::eviction(&eviction));
+    let eviction = match Eviction::from_info(bytes.as_bytes(), policy.as_bytes()) {
+        Eviction::Unknown if policy == "noeviction" => None,
+        Eviction::Unknown if !memory.0.is_empty() => Some(risks::hidden_memory()),
+        eviction => risks::eviction(&eviction),
+    };
 
-    if Info::read(node, "persistence").get("aof_enabled") == Some("0") {
-        findings.push(risks::without_aof());
+    let persistence = match Info::read(node, "persistence").get("aof_enabled") {
+        Some("0") => Some(risks::without_aof()),
+        Some("1") => doubt_about_flushes(node).as_ref().map(risks::durability),
+        Some(_) | None => Some(risks::durability(&Doubt::HiddenPersistence)),
+    };
+    eviction.into_iter().chain(persistence).collect()
+}
+
+/// `None` if this node flushes its append-only file before each answer.
+fn doubt_about_flushes(node: &mut Node) -> Option<Doubt> {
+    for (name, safe) in [
+        ("appendfsync", "always"),
+        ("no-appendfsync-on-rewrite", "no"),
+    ] {
+        let answer =
+            node.query::<HashMap<String, String>>(redis::cmd("CONFIG").arg("GET").arg(name));
+
+        match answer.unwrap_or_default().get(name) {
+            Some(value) if value == safe => {}
+            Some(value) => return Some(Doubt::Setting(format!("{name} {}", value.escape_debug()))),
+            None => return Some(Doubt::HiddenFlush),
+        }
     }
-    findings
+    None
 }
 
 #[cfg(test)]

@@ -10,24 +10,26 @@ use serde_json::Value;
 use crate::Error;
 use crate::state::state_folder;
 
+pub(super) const NAME_PREFIX: &str = "records_";
 /// The other spellings of 127.0.0.1. `localhost` may mean either address, so both share its file.
 const THIS_MACHINE: [&str; 3] = ["localhost", "localhost.", "::1"];
-const REMEDY: &str = "pass --store with a file in a folder that outlasts a restart. For a trial, `--store embedded` keeps \
+pub(super) const REMEDY: &str = "pass --store with a file in a folder that outlasts a restart. For a trial, `--store embedded` keeps \
                       the records in memory, so a retry runs again after a restart";
 
-/// Adds the file of the upstream to `given`, unless a flag, a variable or `file` names a store.
-pub fn add(given: &mut Given, file: &ConfigFile) -> Result<(), Error> {
+/// Adds the file of the upstream to `given`, unless a flag, a variable or `file` names a store. Returns
+/// whether it has.
+pub fn add(given: &mut Given, file: &ConfigFile) -> Result<bool, Error> {
     // Any other option of a store is for one that the user means to name.
     let options = given.store.options.given();
     if options.iter().any(|name| *name != "store_limit") || names_store(file) {
-        return Ok(());
+        return Ok(false);
     }
     // The check of the options reports an upstream that is missing or wrong.
     let upstream = Settings::without_store(given, file.run.as_ref())
         .options
         .upstream;
     let Some(upstream) = upstream.and_then(|url| Address::parse_upstream(&url).ok()) else {
-        return Ok(());
+        return Ok(false);
     };
 
     let folder = state_folder().ok_or_else(|| {
@@ -48,7 +50,7 @@ pub fn add(given: &mut Given, file: &ConfigFile) -> Result<(), Error> {
 
     let path = folder.join(file_name(&upstream));
     given.store.options.store = Some(path.to_string_lossy().into_owned());
-    Ok(())
+    Ok(true)
 }
 
 /// Each upstream has its own file, or one service's client could get the response of another.
@@ -57,7 +59,7 @@ pub fn file_name(upstream: &Address) -> String {
     let is_local = THIS_MACHINE.contains(&host.trim_matches(['[', ']']));
     let host = if is_local { "127.0.0.1" } else { &host };
 
-    format!("records_{host}_{}.db", upstream.port)
+    format!("{NAME_PREFIX}{host}_{}.db", upstream.port)
 }
 
 fn names_store(file: &ConfigFile) -> bool {

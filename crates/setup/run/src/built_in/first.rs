@@ -5,15 +5,16 @@
 
 use envoy_templates::run::Run;
 use envoy_yaml::File;
-use idempotency_check::{Finding, how_to_accept};
+use idempotency_check::Finding;
 use idempotency_protect::built_in::{Options, Rules};
 use idempotency_protect::journal::{Note, Service};
 use idempotency_protect::{
-    Accepted, Bootstrap, History, Next, Protected, Verdict, Way, accepted, decide, plan,
+    Accepted, Bootstrap, History, Next, Protected, Verdict, Way, decide, plan,
 };
 
 use super::files::Files;
 use crate::Error;
+use crate::refusal::{describe_fallback, end_start};
 
 pub struct First<'a> {
     pub options: &'a Options,
@@ -28,6 +29,8 @@ pub struct Start {
     /// What it was planned from.
     pub envoy: Run,
     pub rules: Rules,
+    /// Whether these are the settings that were enforced last, in place of those of this start.
+    pub is_earlier: bool,
 }
 
 impl First<'_> {
@@ -60,12 +63,11 @@ impl First<'_> {
                 .filter(|refusal| !refusal.code.is_change());
             return Err(self.refusal(verdict.refusals().iter().chain(risks)));
         }
-        fallback.rules.warnings.push(format!(
-                "Envoy has the settings that were enforced last, and not those of this start, because {}\n  -> undo \
-                 the change. To accept it, start the command once with {}",
-                Vec::from_iter(verdict.refusals().iter().map(Finding::describe)).join("\n"),
-                accepted::flags(verdict.refusals())
-        ));
+        fallback
+            .rules
+            .warnings
+            .push(describe_fallback(verdict.refusals()));
+        fallback.is_earlier = true;
         Ok(fallback)
     }
 
@@ -83,6 +85,7 @@ impl First<'_> {
 
         let noted = note.map(|note| note.noted(self.service, &protected.settings));
         let history = History {
+            is_new_store: noted.as_ref().is_some_and(Vec::is_empty),
             noted: noted.unwrap_or_default(),
             ..History::default()
         };
@@ -98,25 +101,15 @@ impl First<'_> {
             protected,
             envoy,
             rules,
+            is_earlier: false,
         };
         Ok((start, verdict))
     }
 
     fn refusal<'f>(&self, findings: impl Iterator<Item = &'f Finding>) -> Error {
-        let describe = |finding: &Finding| {
-            let code = finding.code;
-            // Nothing remembers the acceptance of a risk, so the user meets it at the first start.
-            let flag = format!("pass --allow {code} at every start");
-            let acceptance = match self.options.path {
-                _ if code.is_change() => {
-                    format!("to accept this change, start the command once with --allow {code}")
-                }
-                Some(_) => format!("{}, or {flag}", how_to_accept(code, &self.file.name)),
-                None => format!("to accept this, {flag}"),
-            };
-            format!("{}\n  -> {acceptance}", finding.describe())
-        };
-
-        Error::refused(Vec::from_iter(findings.map(describe)).join("\n"))
+        end_start(
+            findings,
+            self.options.path.as_ref().map(|_| self.file.name.as_str()),
+        )
     }
 }

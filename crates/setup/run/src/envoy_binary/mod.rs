@@ -12,13 +12,12 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use etcetera::BaseStrategy as _;
-
 use self::index::Index;
 use self::version::Version;
 use self::wheel::{PINNED, Wheel};
 use crate::Error;
 use crate::event::Event;
+use crate::state::cache_folder;
 
 /// As many symbolic links in a row as Linux follows.
 const MAX_LINKS: usize = 40;
@@ -83,8 +82,7 @@ pub fn is_old(envoy: &Path) -> bool {
 }
 
 fn place_in_cache() -> Option<PathBuf> {
-    let cache = etcetera::choose_base_strategy().ok()?.cache_dir();
-    Some(cache.join(format!("idempotency/envoy-{PINNED}/envoy")))
+    Some(cache_folder()?.join(format!("envoy-{PINNED}/envoy")))
 }
 
 /// Finds the Envoy that this program's wheel installs beside it as a dependency. `pipx` and `uv

@@ -38,7 +38,7 @@ impl Narrator<'_> {
         // Envoy has asked for the keys before it opened its port.
         self.check_conditions();
         if let Some(probes) = &self.probes {
-            probes.set_ready(admin, self.lacks_jwks);
+            probes.set_ready(Some(admin), self.lacks_jwks);
         }
 
         self.reporter.event(Event::Started(Started {

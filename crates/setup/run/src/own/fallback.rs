@@ -9,21 +9,30 @@ use idempotency_protect::{Accepted, Earlier, History, Next, Origin, Way, decide}
 use super::{Options, store};
 use crate::Error;
 
-/// Fails if retries could run again with the `earlier` output. If the `failed` one `was_live`, a
-/// part of it may have taken payments.
+/// An output that doesn't start. If it `was_live`, a part of it may have taken payments.
+#[derive(Clone, Copy)]
+pub struct Failed<'a> {
+    pub output: &'a LastOutput,
+    pub was_live: bool,
+}
+
+/// Fails if retries could run again with the `earlier` output.
 pub fn check(
     options: &Options<'_>,
     earlier: &LastOutput,
-    failed: &LastOutput,
-    was_live: bool,
+    failed: Option<Failed<'_>>,
 ) -> Result<(), Error> {
     let next = earlier.protected()?;
-    let failed = failed.tree()?;
+    let tree = failed.map(|failed| failed.output.tree()).transpose()?;
     let mut history = History::default();
-    history.files.push(Earlier {
-        tree: &failed,
-        origin: Origin::Failed { was_live },
-    });
+    history.files.extend(
+        tree.iter()
+            .zip(failed)
+            .map(|(tree, Failed { was_live, .. })| Earlier {
+                tree,
+                origin: Origin::Failed { was_live },
+            }),
+    );
 
     // Another host may have served with later settings.
     if let Ok(Some(store)) = store::with_login(options.store, earlier) {

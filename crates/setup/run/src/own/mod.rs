@@ -1,8 +1,11 @@
 //! Prepares a start of the user's own Envoy, with the output of `protect`.
 //!
-//! `remake` applies the edits that nobody has run `protect` for. An output that doesn't start gives
-//! way to an earlier one, if `fallback` finds that safe. `launch` has the checks of each attempt.
+//! `remake` applies the edits that nobody has run `protect` for. An output that `deployed` refuses, or
+//! that doesn't start, gives way to an earlier one, if `fallback` finds that safe. `launch` has the checks
+//! of each attempt, and `admin` finds its admin interface.
 
+mod admin;
+mod deployed;
 mod fallback;
 mod launch;
 mod store;
@@ -16,6 +19,8 @@ use idempotency_protect::Way;
 use idempotency_protect::folder::LastOutput;
 use idempotency_settings::StoreArgs;
 
+use self::fallback::Failed;
+use self::launch::Launcher;
 pub use self::store::LOGIN_OPTIONS;
 use crate::event::{Event, Reporter};
 use crate::process::arguments;
@@ -30,6 +35,8 @@ pub struct Options<'a> {
     pub settings: &'a File,
     /// They may give this machine's login, but not another store.
     pub store: &'a StoreArgs,
+    /// The codes of `--allow`.
+    pub allow: &'a [String],
     pub min_replicas: Option<u32>,
     pub admin_listen: Option<SocketAddr>,
     pub stop: StopOptions,
@@ -57,12 +64,25 @@ pub fn run(options: &Options<'_>, last: &LastOutput, reporter: &dyn Reporter) ->
         module: options.module,
         store: store::with_login(options.store, last).unwrap_or_default(),
         served: Vec::new(),
+        allow: options.allow.to_vec(),
     };
     let (remark, remade) = remake::apply_edits(Way::Start, settings, last, &with);
     remark.report(reporter);
 
-    // Each of these gives way to the next if it doesn't start.
     let mut chosen = remade.as_ref().map_or(last, |remade| &remade.output);
+    let mut launcher = Launcher {
+        options,
+        envoy: &envoy,
+        is_earlier: remark.is_warning(),
+        reporter,
+    };
+    if let Some(replacement) = deployed::check(options, chosen)? {
+        warn(replacement.warning);
+        launcher.is_earlier = true;
+        return launcher.run(&replacement.output, None, &mut Attempt::default());
+    }
+
+    // Each of these gives way to the next if it doesn't start.
     let mut undo = remade.as_ref();
     let earlier_outputs = undo.map(|_| last).into_iter().chain(&served);
     let name = last.path.display();
@@ -74,14 +94,21 @@ pub fn run(options: &Options<'_>, last: &LastOutput, reporter: &dyn Reporter) ->
             Some(_) => Ok(()),
             None => remake::validate(chosen, &chosen.file.file, &envoy),
         };
-        let ran =
-            checked.and_then(|()| launch::run(options, chosen, &envoy, &mut attempt, reporter));
+        let check_fallback = |was_live| {
+            let failed = Failed {
+                output: chosen,
+                was_live,
+            };
+            fallback::check(options, earlier, Some(failed))
+        };
+        let has_fallback = || check_fallback(false).is_ok();
+        let ran = checked.and_then(|()| launcher.run(chosen, Some(&has_fallback), &mut attempt));
         let failure = match ran {
             Err(failure) if attempt.was_rejected || !attempt.was_live => failure,
             result => return result,
         };
 
-        if let Err(why) = fallback::check(options, earlier, chosen, attempt.was_live) {
+        if let Err(why) = check_fallback(attempt.was_live) {
             warn(format!(
                 "{name} doesn't start, and the earlier output may be unsafe for retries: {why}"
             ));
@@ -99,8 +126,9 @@ pub fn run(options: &Options<'_>, last: &LastOutput, reporter: &dyn Reporter) ->
             )),
         }
         chosen = earlier;
+        launcher.is_earlier = true;
     }
-    launch::run(options, chosen, &envoy, &mut Attempt::default(), reporter)
+    launcher.run(chosen, None, &mut Attempt::default())
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, Error> {

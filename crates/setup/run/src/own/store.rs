@@ -55,18 +55,13 @@ pub fn service_address(
     Ok(Some(listen))
 }
 
-/// `admin` is the address of its probes.
 pub fn start_service(
     options: &Options<'_>,
     last: &LastOutput,
     listen: SocketAddr,
-    admin: Option<SocketAddr>,
     reporter: &dyn Reporter,
 ) -> Result<StoreService, Error> {
     network::check_bind("envoy.store_service in the settings", listen)?;
-    if let Some(address) = admin {
-        network::check_bind("--admin-listen", address)?;
-    }
 
     let flags = Flags {
         listen: None,
@@ -82,7 +77,11 @@ pub fn start_service(
         let settings = target.service_settings(false)?;
         let min_replicas = options.min_replicas.unwrap_or_default();
         Ok((
-            store::open(&target.settings.store, min_replicas, Some(&last.folder))?,
+            store::open(
+                &target.settings.store,
+                min_replicas,
+                target.source.as_deref(),
+            )?,
             settings,
         ))
     };
@@ -93,7 +92,7 @@ pub fn start_service(
     })?;
 
     network::raise_open_file_limit();
-    StoreService::start(&Endpoint::Tcp(listen), admin, store, settings)
+    StoreService::start(&Endpoint::Tcp(listen), store, settings)
 }
 
 /// Returns `None` if the output names no store, or with a warning if this machine lacks its login.
@@ -104,7 +103,6 @@ pub fn noting(flags: &StoreArgs, last: &LastOutput, reporter: &dyn Reporter) -> 
         store: with_login(flags, last).inspect_err(warn).ok()??,
         name: "the store".to_owned(),
         is_lost: false,
-        has_checked_start: false,
     })
 }
 

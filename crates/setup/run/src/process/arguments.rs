@@ -5,6 +5,8 @@ use std::path::Path;
 
 use crate::Error;
 
+/// Envoy writes the address of its admin interface into the file that follows.
+pub const ADMIN_ADDRESS_PATH: &str = "--admin-address-path";
 const OTHER_CONFIGURATION: [&str; 3] = ["-c", "--config-path", "--config-yaml"];
 /// With these, Envoy prints something and ends.
 const NO_START: [&str; 4] = ["--version", "--hot-restart-version", "--help", "-h"];
@@ -19,7 +21,7 @@ const HOT_RESTART_CHOICES: [&str; 3] = [
 pub fn for_envoy(output: &Path, extra: &[OsString]) -> Result<Vec<OsString>, Error> {
     let find = |flags: &[&'static str]| {
         let mut flags = flags.iter().copied();
-        flags.find(|flag| extra.iter().any(|argument| is_flag(argument, flag)))
+        flags.find(|flag| has_flag(extra, flag))
     };
 
     if let Some(flag) = find(&OTHER_CONFIGURATION) {
@@ -63,8 +65,9 @@ fn has_other_mode(extra: &[OsString]) -> bool {
 }
 
 /// Envoy also takes a flag and its value as one argument.
-fn is_flag(argument: &OsString, flag: &str) -> bool {
-    argument.to_string_lossy().split([' ', '=']).next() == Some(flag)
+pub fn has_flag(arguments: &[OsString], flag: &str) -> bool {
+    let mut arguments = arguments.iter();
+    arguments.any(|argument| argument.to_string_lossy().split([' ', '=']).next() == Some(flag))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use idempotency::config::Config;
 use idempotency_records::session::URL;
 use idempotency_settle::SECRET;
 use idempotency_sql_store as sql;
@@ -44,6 +45,22 @@ impl Envoy {
         }
         command.envs(self.environment.iter().cloned());
         Ok(command)
+    }
+}
+
+/// Fails unless Envoy inherits each key for encryption. Its own error wouldn't name the variable.
+pub fn check_keys(config: &Config) -> Result<(), Error> {
+    let mut names = config.protect.iter().flat_map(|protect| {
+        let keys = protect.keys.iter().map(|key| &key.env);
+        keys.chain([&protect.hash_key_env])
+    });
+
+    match names.find(|name| std::env::var_os(name).is_none_or(|key| key.is_empty())) {
+        Some(name) => Err(Error::usage(format!(
+            "the environment of `idempotency run` lacks {name}, which has a key for encryption. Set that variable, \
+             and then restart `idempotency run`"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -42,6 +42,7 @@ impl Output {
                 module: self.module,
                 store,
                 served,
+                allow: Vec::new(),
             },
         }
     }

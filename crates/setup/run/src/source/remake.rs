@@ -9,17 +9,17 @@ use envoy_yaml::{File, Loaded};
 use idempotency_check::check_filled_in;
 use idempotency_protect::commands::Inputs;
 use idempotency_protect::folder::files::Files;
-use idempotency_protect::folder::{LastOutput, systemd};
+use idempotency_protect::folder::{LastOutput, Lock, systemd};
 use idempotency_protect::journal::Note;
 use idempotency_protect::notes::has_same_content;
-use idempotency_protect::{Next, Noted, Way, decide};
+use idempotency_protect::{Next, Noted, Way, accepted, decide};
 use idempotency_records::store::Store;
 use idempotency_settings::{ConfigFile, EnvoySection};
 
 use crate::Error;
 use crate::event::{Event, Reporter};
 use crate::private_folder::PrivateFolder;
-use crate::process::envoy::Envoy;
+use crate::process::envoy::{Envoy, check_keys};
 
 const MODULE: &str = "idempotency.wasm";
 
@@ -39,6 +39,8 @@ pub struct Remake {
     /// output may enforce nothing, and then has nothing to compare with.
     pub store: Option<Store>,
     pub served: Vec<String>,
+    /// The codes of `--allow`, which only a start has.
+    pub allow: Vec<String>,
 }
 
 /// What the user should know of a remake.
@@ -49,6 +51,10 @@ pub enum Remark {
 }
 
 impl Remark {
+    pub const fn is_warning(&self) -> bool {
+        matches!(self, Self::Warning(_))
+    }
+
     pub fn report(&self, reporter: &dyn Reporter) {
         match self {
             Self::None => {}
@@ -131,8 +137,9 @@ fn remake(
         return Err(Error::usage("this unit of systemd can't write its folder"));
     }
 
+    let _lock = Lock::now(settings.name.as_ref())?;
     let settings_file = ConfigFile::read(settings.name.as_ref(), None)?;
-    let inputs = Inputs::read(&settings_file, &[], module)?;
+    let inputs = Inputs::read(&settings_file, &with.allow, module)?;
     let next = inputs.plan()?;
     if !is_known_to_differ && has_same_content(&last.file.file, &next.file) {
         return Ok(None);
@@ -143,7 +150,7 @@ fn remake(
         ));
     }
 
-    let mut history = inputs.history(None);
+    let mut history = inputs.history(&next, None);
     history
         .noted
         .extend(with.served.iter().filter_map(|json| Noted::served(json)));
@@ -155,7 +162,9 @@ fn remake(
 
     let verdict = decide(way, None, Next::Planned(&next), &history, &inputs.accepted);
     if verdict.is_refused() {
-        return Err(Error::findings(verdict.describe_refusals()));
+        let flags = accepted::flags(verdict.refusals());
+        let advice = format!("\n  -> to accept this, pass {flags} to `idempotency protect`");
+        return Err(Error::findings(verdict.describe_refusals() + &advice));
     }
 
     let output = last.with_content(&next.file.bytes)?;
@@ -200,9 +209,10 @@ pub fn check_variables(output: &LastOutput, settings: &File) -> Result<(), Error
 }
 
 /// Gives Envoy the store service's token, in the variable in which the filter of this `output` looks
-/// for it, unless the user has set that.
+/// for it, unless the user has set that. Fails if Envoy would lack a key for encryption.
 pub fn with_token(envoy: &Envoy, output: &LastOutput) -> Result<Envoy, Error> {
     let config = Loaded::deployed(&output.file.file, &output.file.plugin)?.config;
+    check_keys(&config)?;
     let name = config
         .redis()
         .and_then(|store| store.service.as_ref()?.token_env.clone());

@@ -30,6 +30,10 @@ impl Served {
         }
     }
 
+    pub fn exists(&self) -> bool {
+        self.file.exists()
+    }
+
     /// Returns the copy under the name of `last`, if they differ.
     pub fn other_than(&self, last: &LastOutput) -> Option<LastOutput> {
         let bytes = fs::read(&self.file).ok();

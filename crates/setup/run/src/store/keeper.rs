@@ -23,8 +23,6 @@ pub struct Noting {
     pub name: String,
     /// Whether it was gone at the start, which has a warning of its own.
     pub is_lost: bool,
-    /// Whether `decide` has compared the first configuration with this store's note.
-    pub has_checked_start: bool,
 }
 
 pub struct Keeper {
@@ -163,7 +161,7 @@ impl Writer {
         let is_news = |earlier: &&EarlierSettings| !has_compared || (is_new && earlier.is_doubtful);
         for earlier in earlier.iter().filter(is_news) {
             // A store that was away has refused nothing.
-            let was_checked = self.noting.has_checked_start && !had_failed;
+            let was_checked = !had_failed;
             self.warn_of_effects(earlier, configuration, was_checked);
         }
         self.has_compared |= !self.has_failed || !earlier.is_empty();

@@ -1,6 +1,5 @@
 //! Hosts the store service, through which Envoy reaches a database or a replicated Redis.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,12 +21,12 @@ pub struct StoreService {
     outage: Option<String>,
 }
 
-/// Opens the store of a service that listens on a port, and logs where its records are. `folder` is
-/// that of the settings. A database stays open until the second value is dropped.
+/// Opens the store of a service that listens on a port, and logs where its records are. The
+/// `settings` have named it. A database stays open until the second value is dropped.
 pub fn open(
     store: &settings::Store,
     min_replicas: u32,
-    folder: Option<&Path>,
+    settings: Option<&Path>,
 ) -> Result<(Store, Option<Database>), Error> {
     let options = match store {
         settings::Store::Redis(redis) => {
@@ -49,7 +48,7 @@ pub fn open(
     };
 
     let location = &options.location;
-    let marker = folder.map(|folder| store_marker(location, Some(folder)));
+    let marker = settings.map(|settings| store_marker(location, Some(settings), None));
     let database = Database::open(options, Purpose::Service, marker.unwrap_or_default())?;
     if database.is_new {
         log::info!("records are in {location}, in a new table. {NEW_STORE_RISK}");
@@ -65,11 +64,10 @@ pub fn open(
 impl StoreService {
     pub fn start(
         endpoint: &Endpoint,
-        admin: Option<SocketAddr>,
         (store, database): (Store, Option<Database>),
         settings: Settings,
     ) -> Result<Self, Error> {
-        let hosted = Hosted::start(endpoint, admin, store, settings)
+        let hosted = Hosted::start(endpoint, store, settings)
             .map_err(|error| Error::usage(format!("can't start the store service: {error}")))?;
 
         Ok(Self {

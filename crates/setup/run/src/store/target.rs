@@ -30,8 +30,8 @@ pub struct Target {
     tokenless_output: Option<String>,
     /// The content of `store_token_file`.
     token: Option<String>,
-    /// The folder of the settings, unless the command line names the store.
-    pub folder: Option<PathBuf>,
+    /// The file of settings, unless the command line names the store.
+    pub source: Option<PathBuf>,
 }
 
 impl Target {
@@ -42,7 +42,7 @@ impl Target {
             key_prefix: flags.key_prefix.unwrap_or(DEFAULT_KEY_PREFIX).to_owned(),
             tokenless_output: None,
             token: None,
-            folder: None,
+            source: None,
         })
     }
 
@@ -83,7 +83,7 @@ impl Target {
             key_prefix: flags.key_prefix.unwrap_or(&redis.key_prefix).to_owned(),
             tokenless_output: service.token_env.is_none().then(|| name.to_string()),
             token: last.token_from_file()?,
-            folder: Some(last.folder.clone()),
+            source: last.source(),
         })
     }
 

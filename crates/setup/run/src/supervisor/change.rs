@@ -15,6 +15,7 @@ use idempotency_protect::{
 use super::{Interruption, Supervisor};
 use crate::narrator::Narrator;
 use crate::process::Unvalidated;
+use crate::process::envoy::check_keys;
 use crate::source::Source;
 
 /// The filter's settings that Envoy has had, and when their last record expires.
@@ -27,6 +28,14 @@ impl Replaced {
     fn has_records(&self) -> bool {
         self.end.is_none_or(|end| end > Instant::now())
     }
+}
+
+/// A change that `SIGHUP` or the watcher has brought.
+struct Unattended {
+    way: Way,
+    content: Vec<u8>,
+    /// Whether it is an output that could not be made again.
+    lacks_edits: bool,
 }
 
 /// What has become of a change, and what the user should know besides.
@@ -59,15 +68,18 @@ impl Supervisor<'_> {
                     .map_or(Outcome::Stopping, |applied| applied.outcome.clone()),
             );
             result?;
-        } else if let Some((way, content)) = self.take_unattended_change()? {
-            self.apply(way, content, &[])?;
+        } else if let Some(change) = self.take_unattended_change()? {
+            self.apply(change.way, change.content, &[])?;
+            if change.lacks_edits {
+                self.set_has_earlier_settings(true);
+            }
         }
 
         self.remove_earlier_routes()
     }
 
     /// Nothing watches an output of `protect`. Git can put back an older one.
-    fn take_unattended_change(&mut self) -> Result<Option<(Way, Vec<u8>)>, Interruption> {
+    fn take_unattended_change(&mut self) -> Result<Option<Unattended>, Interruption> {
         let has_hangup = self.signals.take_hangup();
         let way = if has_hangup {
             Way::Hangup
@@ -75,6 +87,7 @@ impl Supervisor<'_> {
             Way::Watcher
         };
 
+        let mut lacks_edits = false;
         let content = match &mut self.source {
             Source::BuiltIn(source) => source.poll(has_hangup),
             Source::Own(source) if has_hangup => {
@@ -87,15 +100,20 @@ impl Supervisor<'_> {
                 let hangup = source.hangup(self.program.clone(), store, served);
                 let (remark, content) = self.in_background(move || hangup.read_output())?;
                 remark.report(self.reporter);
+                lacks_edits = remark.is_warning();
                 Some(content)
             }
             Source::Own(_) => None,
         };
 
         Ok(content.and_then(|content| {
-            let content = content
-                .inspect_err(|error| self.report(way, &Outcome::Invalid(error.message.clone())));
-            Some((way, content.ok()?))
+            let content =
+                content.map_err(|error| self.turn_down(way, Outcome::Invalid(error.message)));
+            Some(Unattended {
+                way,
+                content: content.ok()?,
+                lacks_edits,
+            })
         }))
     }
 
@@ -140,6 +158,7 @@ impl Supervisor<'_> {
         }
 
         self.serve_next(next);
+        self.set_has_earlier_settings(false);
         self.report(way, &outcome);
         // `protect` has printed those about an output itself.
         if way != Way::Protect || self.narrator.is_some() {
@@ -218,6 +237,10 @@ impl Supervisor<'_> {
             // Its routes are ours, so Envoy needn't check them.
             let checked = source.check_rights(&self.serving, next);
             return Ok(checked.err().map(|error| Outcome::Invalid(error.message)));
+        }
+
+        if let Err(error) = check_keys(&next.settings.config) {
+            return Ok(Some(Outcome::NeedsRestart(error.message)));
         }
 
         let envoy = self.program.clone();
@@ -327,6 +350,10 @@ impl Supervisor<'_> {
         self.report(way, &outcome);
 
         let needs_restart = matches!(outcome, Outcome::NeedsRestart(_) | Outcome::Draining);
+        // `protect` has its own exit code, and puts a refused output back.
+        if needs_restart || way != Way::Protect {
+            self.set_has_earlier_settings(true);
+        }
         let warnings = Vec::from_iter(self.cost_of_restart().filter(|_| needs_restart));
         Applied { outcome, warnings }
     }

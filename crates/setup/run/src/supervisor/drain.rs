@@ -6,6 +6,8 @@ use envoy_admin::Error;
 use envoy_admin::address::Address;
 use envoy_admin::drain::{self, Awaited, Drain, Options, Report, Start, Stop};
 
+use super::gate::Gate;
+
 const START_POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// How to drain.
@@ -16,8 +18,10 @@ pub struct DrainOptions {
     pub timeout: Duration,
     /// If not, other requests get only a few seconds once no payment runs.
     pub waits_for_all_requests: bool,
-    /// The runtime key by which this Envoy refuses new requests, if it has one.
-    pub refusal_key: Option<&'static str>,
+    pub gate: Option<Gate>,
+    pub fails_health_check: bool,
+    /// If so, an admin interface that is gone is no sign of an Envoy that has yet to start.
+    pub has_served: bool,
 }
 
 /// The report of a drain that has finished, or why the end of Envoy may cut off a payment.
@@ -38,26 +42,39 @@ impl DrainOptions {
     pub(super) fn check(&self) -> Vec<String> {
         match self.prepare() {
             Ok(drain) => drain.warnings,
-            Err(error) => vec![format!(
-                "a drain of this Envoy would fail, so a stop only waits for a moment without running payments, and \
-                 can cut off other requests. `idempotency drain` would say: {error}"
-            )],
+            Err(error) => {
+                let can_refuse = self.gate.as_ref().and_then(Gate::runtime).is_some();
+                vec![format!(
+                    "a drain of this Envoy would fail, so a stop {}, and can cut off other requests. `idempotency \
+                     drain` would say: {error}",
+                    describe_stop_without_drain(can_refuse)
+                )]
+            }
         }
     }
 
     /// Drains Envoy. If that fails, it still waits for the filter.
     pub(super) fn drain(&self, send: &dyn Fn(Message)) {
         let deadline = Instant::now() + self.timeout;
-        if self.wait_for_start(deadline, send) == Start::NotListening {
+        let gate = self.gate.as_ref();
+        let is_closed = gate.is_some_and(Gate::close_by_file);
+        if self.wait_for_start(deadline, send) == Start::NotListening && !self.has_served {
             return send(Message::Drained(Ok(None)));
         }
+        let is_refusing = is_closed || gate.is_some_and(|gate| gate.close_by_admin(&self.admin));
 
-        match self.close_and_wait(send).map(Box::new) {
+        match self.close_and_wait(is_refusing, send).map(Box::new) {
             Ok(report) if report.rest.is_ok() => return send(Message::Drained(Ok(Some(report)))),
             Ok(report) => send(Message::Unfinished(report)),
-            Err(error) => send(Message::Warning(format!(
-                "Envoy can't be drained, so the stop waits for a moment without running payments: {error}"
-            ))),
+            Err(error) => {
+                let how = describe_stop_without_drain(is_refusing);
+                send(Message::Warning(format!(
+                    "Envoy can't be drained, so the stop {how}: {error}"
+                )));
+                if is_refusing {
+                    drain::wait_for_passed_requests(&self.admin, deadline);
+                }
+            }
         }
 
         let drained = drain::wait_for_filter(&self.admin, deadline)
@@ -71,7 +88,7 @@ impl DrainOptions {
         loop {
             let start = Start::read(&self.admin);
             let time_left = deadline.checked_duration_since(Instant::now());
-            let (Start::Pending, Some(left)) = (start, time_left) else {
+            let (Start::Busy | Start::Initializing, Some(left)) = (start, time_left) else {
                 return start;
             };
 
@@ -80,13 +97,15 @@ impl DrainOptions {
         }
     }
 
-    fn close_and_wait(&self, send: &dyn Fn(Message)) -> Result<Report, Error> {
+    fn close_and_wait(&self, is_refusing: bool, send: &dyn Fn(Message)) -> Result<Report, Error> {
         let mut drain = self.prepare()?;
-        if let Some(key) = self.refusal_key {
-            // Workers take the calls in order, so once the port is closed, each of them refuses
-            // requests. A failing health check would also close the execution listener's connections.
-            drain.refuse_requests(key);
-        } else if let Err(warning) = drain.tell_load_balancer() {
+        if is_refusing {
+            // Workers take the calls in order, so once the port is closed, each of them refuses.
+            drain.note_refusal();
+        }
+        if self.fails_health_check
+            && let Err(warning) = drain.tell_load_balancer()
+        {
             send(Message::Warning(warning.message));
         }
         drain.close_listeners()?;
@@ -103,5 +122,13 @@ impl DrainOptions {
             },
         };
         Drain::prepare(&self.admin, &options)
+    }
+}
+
+const fn describe_stop_without_drain(is_refusing: bool) -> &'static str {
+    if is_refusing {
+        "refuses new payments and waits for the running ones"
+    } else {
+        "waits for a moment without running payments"
     }
 }

@@ -1,13 +1,15 @@
 //! Supervises Envoy from its start to its stop, whichever bootstrap it has.
 //!
 //! `start` launches Envoy with a `private_copy` of the configuration. `change` asks `decide` about
-//! each later one, and `swap` gives it to Envoy. `stop` drains Envoy. Whenever they `wait`, signals
-//! are passed on and Envoy's end is noticed.
+//! each later one, and `swap` gives it to Envoy. `stop` closes the `gate`, and drains Envoy. Whenever
+//! they `wait`, signals are passed on and Envoy's end is noticed.
 
+mod admin_place;
 mod certificate;
 mod change;
 mod counters;
 mod drain;
+mod gate;
 mod modules;
 mod outcome;
 mod patience;
@@ -16,20 +18,20 @@ mod start;
 mod stop;
 mod swap;
 mod wait;
+mod watchers;
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use envoy_admin::Admin;
 use envoy_admin::address::Address;
 use idempotency_check::Code;
-use idempotency_console::reachable;
 use idempotency_protect::control::Control;
 use idempotency_protect::{Obstacle, Protected};
 
+pub use self::admin_place::AdminPlace;
 pub use self::certificate::{Certificate, RENEWALS};
 use self::change::Replaced;
+use self::gate::Gate;
 use self::modules::Modules;
 use self::patience::Hang;
 use self::private_copy::PrivateCopy;
@@ -49,6 +51,10 @@ pub struct Launch<'a> {
     pub protected: Protected,
     /// The changes that the user has accepted with it.
     pub accepted: Vec<Code>,
+    /// Whether it takes the place of what the files say.
+    pub is_earlier: bool,
+    /// Says whether an earlier configuration can start if this one waits for too long.
+    pub has_fallback: Option<&'a dyn Fn() -> bool>,
     pub source: Source<'a>,
     pub envoy: Envoy,
     /// `None` if Envoy has no admin interface at a known address.
@@ -66,12 +72,6 @@ pub struct Launch<'a> {
     pub narration: Option<Subject<'a>>,
     pub certificate: Option<Certificate>,
     pub operators: Operators,
-}
-
-pub enum AdminPlace {
-    At(Address),
-    /// Envoy writes its address into this file, since only Envoy knows which port 0 stands for.
-    InFile(PathBuf),
 }
 
 /// What the user has chosen for a stop.
@@ -103,7 +103,10 @@ struct Supervisor<'a> {
     admin_place: Option<AdminPlace>,
     /// `None` until Envoy has started.
     admin: Option<Admin>,
+    has_fallback: Option<&'a dyn Fn() -> bool>,
     stop: StopOptions,
+    /// `None` if Envoy has none.
+    gate: Option<Gate>,
 
     /// What Envoy runs, and what it has run before.
     serving: Protected,
@@ -176,19 +179,14 @@ impl Supervisor<'_> {
     }
 
     fn admin_address(&self) -> Option<Address> {
-        match self.admin_place.as_ref()? {
-            AdminPlace::At(address) => Some(address.clone()),
-            AdminPlace::InFile(_) => {
-                Address::parse(&reachable(self.admin_port()?).to_string()).ok()
-            }
-        }
+        self.admin_place.as_ref()?.address()
     }
 
-    fn admin_port(&self) -> Option<SocketAddr> {
-        let AdminPlace::InFile(file) = self.admin_place.as_ref()? else {
-            return None;
-        };
-        std::fs::read_to_string(file).ok()?.trim().parse().ok()
+    /// Tells Prometheus whether Envoy serves with other settings than those in the files.
+    fn set_has_earlier_settings(&self, has: bool) {
+        if let Some(probes) = &self.probes {
+            probes.set_has_earlier_settings(has);
+        }
     }
 
     fn state(&self) -> State {

@@ -7,10 +7,13 @@ use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
 use envoy_admin::Admin;
-use idempotency_protect::split::{BOOTSTRAP, Part, PartKind, Split, Swap};
+use idempotency_protect::split::{BOOTSTRAP, Controls, Part, PartKind, Split, Swap};
 use idempotency_protect::{Obstacle, Protected, stop_limit};
+use tempfile::TempPath;
 
 use super::counters::Counters;
+use super::watchers::check_watchers;
+use crate::Error;
 use crate::private_folder::PrivateFolder;
 
 /// For the filters in front of ours, which may hold a request after Envoy has chosen its route.
@@ -28,12 +31,12 @@ pub struct PrivateCopy<'a> {
     earlier_routes_end: Option<Instant>,
 }
 
-/// The new text of one file.
+/// The new text of one file. Each draft is taken once.
 pub struct Update {
     pub part: Part,
-    pub text: String,
+    pub draft: Option<TempPath>,
     /// The text that undoes it.
-    pub previous_text: String,
+    pub previous_draft: Option<TempPath>,
 }
 
 impl<'a> PrivateCopy<'a> {
@@ -42,16 +45,21 @@ impl<'a> PrivateCopy<'a> {
         protected: &Protected,
         folder: &'a PrivateFolder,
         arguments: &[OsString],
+        controls: Option<&Controls<'_>>,
     ) -> Result<Self, Obstacle> {
         let split = protected.split(folder.root(), arguments)?;
-        check_watchers(split.parts.len())?;
+        let runtime = controls.and_then(|controls| controls.runtime);
+        check_watchers(split.parts.len() + usize::from(runtime.is_some()), folder)?;
 
         let write = |name: &str, text: &str| {
             folder
                 .write(name, text)
                 .map_err(|error| Obstacle::Machine(error.message))
         };
-        write(BOOTSTRAP, &split.bootstrap)?;
+        match controls {
+            Some(controls) => write(BOOTSTRAP, &controls.add_to(split.bootstrap.as_bytes())?)?,
+            None => write(BOOTSTRAP, &split.bootstrap)?,
+        }
         for part in &split.parts {
             write(&part.file, &part.content(0))?;
         }
@@ -74,8 +82,9 @@ impl<'a> PrivateCopy<'a> {
         Some(parts.all(|part| counters.loads(&part.stats).accepted > 0))
     }
 
-    /// Renders the texts that give Envoy these `parts`, and those that undo them.
-    pub fn updates(&mut self, parts: &[Part]) -> Vec<Update> {
+    /// Writes the texts that give Envoy these `parts`, and those that undo them. So a disk that fills up
+    /// can't stop a change halfway.
+    pub fn updates(&mut self, parts: &[Part]) -> Result<Vec<Update>, Error> {
         let mut updates = Vec::new();
 
         for (index, part) in parts.iter().enumerate() {
@@ -86,12 +95,15 @@ impl<'a> PrivateCopy<'a> {
 
             updates.push(Update {
                 part: part.clone(),
-                text: part.content(self.versions + 1),
-                previous_text: previous.unwrap_or(part).content(self.versions + 2),
+                draft: Some(self.folder.draft(part.content(self.versions + 1))?),
+                previous_draft: Some(
+                    self.folder
+                        .draft(previous.unwrap_or(part).content(self.versions + 2))?,
+                ),
             });
             self.versions += 2;
         }
-        updates
+        Ok(updates)
     }
 
     /// Notes that Envoy has had routes for `protected`, so that payments may still need other routes
@@ -121,21 +133,4 @@ fn route_life(protected: &Protected) -> Duration {
     let uploads = rules.map(|rule| rule.upload_deadline.unwrap_or(rule.body_deadline));
 
     stop_limit(config, Duration::ZERO) + uploads.max().unwrap_or_default() + ROUTE_MARGIN
-}
-
-/// Envoy needs an inotify instance for each file that it watches, and crashes without one. All
-/// processes of a user share a limit, also across containers.
-#[cfg(target_os = "linux")]
-fn check_watchers(count: usize) -> Result<(), Obstacle> {
-    use rustix::fs::inotify::{CreateFlags, init};
-
-    let instances: Result<Vec<_>, _> = (0..count).map(|_| init(CreateFlags::CLOEXEC)).collect();
-    instances
-        .map(drop)
-        .map_err(|_| Obstacle::TooFewWatchers(count))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn check_watchers(_: usize) -> Result<(), Obstacle> {
-    Ok(())
 }

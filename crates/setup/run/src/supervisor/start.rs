@@ -1,23 +1,28 @@
 //! Launches Envoy, and waits until it serves clients.
 
+use std::cell::{Cell, OnceCell};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Instant;
 
 use envoy_admin::Admin;
 use envoy_admin::drain::Start;
 use idempotency_protect::control::Control;
-use idempotency_protect::split::BOOTSTRAP;
+use idempotency_protect::split::{BOOTSTRAP, Controls};
 use idempotency_protect::{Obstacle, Protected};
 
+use super::gate::Gate;
 use super::modules::Modules;
 use super::private_copy::PrivateCopy;
-use super::{Attempt, Interruption, Launch, Phase, Supervisor};
+use super::swap::WARMING_PATIENCE;
+use super::{AdminPlace, Attempt, Interruption, Launch, Phase, Supervisor};
 use crate::Error;
 use crate::event::{Event, Reporter};
 use crate::narrator::Narrator;
 use crate::private_folder::PrivateFolder;
 use crate::process::envoy::{self, Envoy};
+use crate::source::Source;
 use crate::store::{Keeper, LoginCheck, Progress};
 
 impl<'a> Supervisor<'a> {
@@ -41,29 +46,59 @@ impl<'a> Supervisor<'a> {
             .unwrap_or_default();
         let modules = Modules::read(&protected, &program.folder);
 
-        let has_admin = launch.admin.as_ref().ok_or(Obstacle::NoAdmin);
-        let copy = has_admin
-            .and(folder.clone())
-            .and_then(|folder| PrivateCopy::create(&protected, folder, &program.arguments));
-        let mut command = match &copy {
+        let mut admin = launch.admin;
+        let gate = match source {
+            Source::BuiltIn(_) => Some(Gate::BUILT_IN),
+            Source::Own(_) => folder.as_ref().ok().map(|folder| Gate::prepare(folder)),
+        };
+        let controls = matches!(source, Source::Own(_)).then(|| Controls {
+            keep_open: &launch.stop.keep_open,
+            runtime: gate.as_ref().and_then(Gate::runtime),
+            admin: admin.as_ref().and_then(AdminPlace::added_socket),
+        });
+
+        let has_admin = admin.as_ref().ok_or(Obstacle::NoAdmin);
+        let copy = has_admin.and(folder.clone()).and_then(|folder| {
+            PrivateCopy::create(&protected, folder, &program.arguments, controls.as_ref())
+        });
+        let (mut command, gate) = match &copy {
             Ok(copy) => {
                 let arguments = copy.split.envoy_arguments();
-                Envoy {
+                let envoy = Envoy {
                     arguments,
                     ..program.clone()
-                }
-                .command(&copy.folder.path(BOOTSTRAP))?
+                };
+                (envoy.command(&copy.folder.path(BOOTSTRAP))?, gate)
             }
             Err(obstacle) => {
-                // A missing admin interface has a warning of its own.
                 if *obstacle != Obstacle::NoAdmin {
                     warn(&format!(
                         "each change will need a restart, because {obstacle}"
                     ));
                 }
-                program.command(&whole_file(&protected, folder.clone())?)?
+                match controls.and_then(|controls| {
+                    with_controls(&protected, &controls, folder.as_ref().ok()?)
+                }) {
+                    Some(file) => (program.command(&file)?, gate),
+                    None => {
+                        admin.take_if(|admin| admin.added_socket().is_some());
+                        let gate = gate.filter(|_| protected.built_in.is_some());
+                        (
+                            program.command(&whole_file(&protected, folder.clone())?)?,
+                            gate,
+                        )
+                    }
+                }
             }
         };
+        if admin.is_none() {
+            warn(&format!(
+                "{} has no admin interface at a fixed address, so a stop can't drain Envoy, and blocks the running payments\n  \
+                 -> give your Envoy's file such an address, and run `idempotency protect`. If that file has no `admin` at all, you \
+                 can add `admin: unix:admin.sock` under `envoy` instead",
+                source.name()
+            ));
+        }
         if launch.narration.is_some() {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
         }
@@ -84,8 +119,10 @@ impl<'a> Supervisor<'a> {
             signals: launch.signals,
             phase: Phase::Starting,
             attempt,
-            admin_place: launch.admin,
+            admin_place: admin,
             admin: None,
+            has_fallback: launch.has_fallback,
+            gate,
             stop: launch.stop,
             replaced: Vec::new(),
             stop_limit: protected.stop_limit(),
@@ -103,6 +140,7 @@ impl<'a> Supervisor<'a> {
             certificate: launch.certificate,
             operators: launch.operators,
         };
+        supervisor.set_has_earlier_settings(launch.is_earlier);
         // While Envoy starts, so that no record is older than the note.
         supervisor.note(&supervisor.serving, launch.accepted);
         Ok(supervisor)
@@ -114,14 +152,13 @@ impl<'a> Supervisor<'a> {
             // Nothing tells when such an Envoy is live.
             self.attempt.was_live = true;
             self.source.follow(&self.serving);
+            if let Some(probes) = &self.probes {
+                probes.set_ready(None, false);
+            }
             return Ok(());
         }
 
-        let admin = self.wait_for_start(|this| {
-            let address = this.admin_address()?;
-            let is_live = Start::read(&address) == Start::Done;
-            is_live.then(|| Admin::at(&address).ok())?
-        })?;
+        let admin = self.wait_until_live()?;
         self.admin = Some(admin.clone());
         self.attempt.was_live = true;
         let listen = self.wait_for_start(|this| match &this.narrator {
@@ -148,6 +185,33 @@ impl<'a> Supervisor<'a> {
         };
         self.narrate_start(listen, admin);
         Ok(())
+    }
+
+    /// Gives up on an Envoy that waits for longer than a reload would, if an earlier configuration can
+    /// take its place.
+    fn wait_until_live(&mut self) -> Result<Admin, Interruption> {
+        let waits_since = OnceCell::new();
+        let has_fallback = Cell::new(self.has_fallback);
+        let is_live = self.wait_for_start(|this| match Start::read(&this.admin_address()?) {
+            Start::Done => Some(true),
+            Start::Initializing
+                if waits_since.get_or_init(Instant::now).elapsed() > WARMING_PATIENCE =>
+            {
+                has_fallback.take()?().then_some(false)
+            }
+            Start::NotListening | Start::Busy | Start::Initializing => None,
+        })?;
+        if !is_live {
+            return Err(Interruption::Failed(Error::interrupted(format!(
+                "after {} s, Envoy still waits for a cluster's hosts, for their first health check, or for a control plane",
+                WARMING_PATIENCE.as_secs()
+            ))));
+        }
+
+        if let Some(place) = &mut self.admin_place {
+            place.pin();
+        }
+        self.wait_for_start(|this| Admin::at(&this.admin_address()?).ok())
     }
 
     fn wait_for_start<T>(&mut self, probe: impl Fn(&Self) -> Option<T>) -> Result<T, Interruption> {
@@ -185,7 +249,7 @@ impl<'a> Supervisor<'a> {
     }
 
     fn narrate_start(&mut self, listen: SocketAddr, admin: Admin) {
-        let admin = (admin, self.admin_port());
+        let admin = (admin, self.admin_place.as_ref().and_then(AdminPlace::port));
 
         if let Some(narrator) = &mut self.narrator {
             let database = self
@@ -210,7 +274,7 @@ impl<'a> Supervisor<'a> {
         self.pass_on_warnings();
 
         if let Some(probes) = &self.probes {
-            probes.set_ready(admin, false);
+            probes.set_ready(Some(admin), false);
         }
         self.follow_login();
         Ok(())
@@ -229,6 +293,17 @@ impl<'a> Supervisor<'a> {
             Some(Progress::Pending) | None => {}
         }
     }
+}
+
+/// Writes all of the configuration into one file, with the controls.
+fn with_controls(
+    protected: &Protected,
+    controls: &Controls<'_>,
+    folder: &PrivateFolder,
+) -> Option<PathBuf> {
+    let text = controls.add_to(&protected.file.bytes).ok()?;
+    folder.write(BOOTSTRAP, text).ok()?;
+    Some(folder.path(BOOTSTRAP))
 }
 
 /// A file that has all of the configuration. Its own may be missing, or have another one by now.

@@ -13,8 +13,6 @@ use crate::event::Event;
 use crate::narrator::Narrator;
 use crate::operators::Operators;
 
-/// The runtime key by which the built-in bootstrap refuses new requests.
-const REFUSAL_KEY: &str = "stopping";
 /// A program that passes a signal on, such as `make` or `timeout`, makes the first one arrive twice
 /// within this time.
 const REPEATED_SIGNAL: Duration = Duration::from_millis(200);
@@ -94,7 +92,10 @@ impl Supervisor<'_> {
             keep_open: self.stop.keep_open.clone(),
             timeout: self.state().drain_timeout,
             waits_for_all_requests: self.stop.timeout.is_some(),
-            refusal_key: self.serving.built_in.as_ref().map(|_| REFUSAL_KEY),
+            gate: self.gate.clone(),
+            // That would also close the connections of the built-in execution listener.
+            fails_health_check: self.serving.built_in.is_none(),
+            has_served: self.admin.is_some(),
         })
     }
 

@@ -11,7 +11,7 @@ use super::{Interruption, Supervisor};
 use crate::private_folder::PrivateFolder;
 
 /// Twice the time after which Envoy, by default, stops waiting for a cluster's hosts.
-const WARMING_PATIENCE: Duration = Duration::from_secs(30);
+pub const WARMING_PATIENCE: Duration = Duration::from_secs(30);
 
 /// What ends a step early.
 enum Halt {
@@ -37,6 +37,10 @@ impl Supervisor<'_> {
             Ok(copy) => (copy.folder, copy.updates(&swap.parts)),
             Err(obstacle) => return Ok(Err(Failure::Impossible(obstacle.to_string()))),
         };
+        let mut updates = match updates {
+            Ok(updates) => updates,
+            Err(error) => return Ok(Err(Failure::Impossible(error.message))),
+        };
         if let Err(failure) = unless_interrupted(self.check(&updates))? {
             return Ok(Err(failure));
         }
@@ -45,7 +49,11 @@ impl Supervisor<'_> {
         let result = loop {
             match progress.step() {
                 ControlFlow::Continue(step) => {
-                    progress.advance(unless_interrupted(self.take_step(step, &updates, folder))?);
+                    progress.advance(unless_interrupted(self.take_step(
+                        step,
+                        &mut updates,
+                        folder,
+                    ))?);
                 }
                 ControlFlow::Break(result) => break result,
             }
@@ -81,26 +89,23 @@ impl Supervisor<'_> {
     fn take_step(
         &mut self,
         step: Step,
-        updates: &[Update],
+        updates: &mut [Update],
         folder: &PrivateFolder,
     ) -> Result<(), Halt> {
         let (Step::Load(index) | Step::Restore(index) | Step::Undo(index)) = step;
-        let Some(Update {
-            part,
-            text,
-            previous_text,
-        }) = updates.get(index)
-        else {
+        let Some(update) = updates.get_mut(index) else {
             return Ok(());
         };
-        let text = if step == Step::Load(index) {
-            text
+        let draft = if step == Step::Load(index) {
+            update.draft.take()
         } else {
-            previous_text
+            update.previous_draft.take()
         };
+        let Some(draft) = draft else { return Ok(()) };
+        let part = &update.part;
 
         let before = self.wait_until(|_| true)?.loads(&part.stats);
-        let written = folder.write(&part.file, text);
+        let written = folder.replace(&part.file, draft);
         written.map_err(|error| Halt::Failed(Failure::Impossible(error.message)))?;
         let after = self.wait_until(|now| {
             let now = now.loads(&part.stats);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::session::Session;
-use super::{Connection, Postgres, Standbys, setup};
+use super::{Connection, Postgres, Standbys, risks, setup};
 use crate::backend::Backend;
 use crate::error::Error;
 
@@ -20,6 +20,11 @@ impl<'a> Inspection<'a> {
 
     pub fn standbys(&self) -> Result<Standbys, Error> {
         Standbys::ask(&self.session)
+    }
+
+    /// The ways in which a crash can lose answered writes, each as a sentence about "it" and a remedy.
+    pub fn losses_in_a_crash(&self) -> Result<Vec<(&'static str, &'static str)>, Error> {
+        risks::losses_in_a_crash(&self.session)
     }
 
     /// Returns `None` if no store has been created there.

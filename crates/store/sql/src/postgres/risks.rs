@@ -9,12 +9,23 @@ use super::{column, first};
 use crate::backend::signed;
 use crate::error::Error;
 
-/// A condition in SQL, and what it means. `records` and `clock` are the tables' rows of `pg_class`.
-const RISKS: [(&str, &str); 8] = [
+/// A condition in SQL, what it means, and the remedy. These don't need the tables.
+const LOSSES_IN_A_CRASH: [(&str, &str, &str); 2] = [
     (
         "current_setting('fsync') = 'off'",
-        "it has fsync off, so a crash of its machine can lose records, and their keys run again: set fsync = on",
+        "it has fsync off, so a crash of its machine can lose records, and their keys run again",
+        "set fsync = on",
     ),
+    (
+        "EXISTS (SELECT FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+            WHERE nspname = 'idempotency_v1' AND relname = 'records' AND relpersistence <> 'p')",
+        "its table is unlogged, so a crash or a failover loses all records, and their keys run again",
+        "ALTER TABLE idempotency_v1.records SET LOGGED",
+    ),
+];
+
+/// Further conditions, each with its sentence. `records` and `clock` are the tables' rows of `pg_class`.
+const RISKS: [(&str, &str); 6] = [
     (
         "current_setting('synchronous_commit') = 'off'",
         "it has synchronous_commit off. The store's own transactions switch it on",
@@ -22,11 +33,6 @@ const RISKS: [(&str, &str); 8] = [
     (
         "current_setting('synchronous_commit') = 'local' AND current_setting('synchronous_standby_names') <> ''",
         "synchronous_commit is local. The store's own transactions wait for the standby all the same",
-    ),
-    (
-        "records.relpersistence <> 'p'",
-        "its table is unlogged, so a crash or a failover loses all records, and their keys run again: \
-         ALTER TABLE idempotency_v1.records SET LOGGED",
     ),
     (
         "row_security_active(records.oid)",
@@ -55,7 +61,14 @@ const RISKS: [(&str, &str); 8] = [
 /// Returns the sentences of those `RISKS` that hold, and of each that the user may not check.
 pub fn find(session: &Session, size_limit: Option<u64>) -> Result<Vec<String>, Error> {
     let asynchronous = format!("{ASYNCHRONOUS_STANDBYS}: {ASYNCHRONOUS_STANDBYS_REMEDY}");
-    let mut risks = RISKS.to_vec();
+    let losses = LOSSES_IN_A_CRASH
+        .map(|(condition, problem, remedy)| (condition, format!("{problem}: {remedy}")));
+    let mut risks = Vec::from_iter(
+        losses
+            .iter()
+            .map(|(condition, text)| (*condition, text.as_str())),
+    );
+    risks.extend(RISKS);
     risks.push((standbys::ARE_ASYNCHRONOUS, asynchronous.as_str()));
 
     if let Ok(found) = evaluate(session, &risks, size_limit)? {
@@ -70,6 +83,20 @@ pub fn find(session: &Session, size_limit: Option<u64>) -> Result<Vec<String>, E
                 let subject = sentence.split([',', '.', ':']).next().unwrap_or(sentence);
                 found.push(format!("the store can't check whether {subject} ({error})"));
             }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the problem and the remedy of those `LOSSES_IN_A_CRASH` that hold.
+pub fn losses_in_a_crash(session: &Session) -> Result<Vec<(&'static str, &'static str)>, Error> {
+    let conditions = LOSSES_IN_A_CRASH.map(|(condition, ..)| condition);
+    let rows = session.query(&format!("SELECT {}", conditions.join(", ")), &[])?;
+
+    let mut found = Vec::new();
+    for (index, (_, problem, remedy)) in LOSSES_IN_A_CRASH.into_iter().enumerate() {
+        if column(first(&rows)?, index)? {
+            found.push((problem, remedy));
         }
     }
     Ok(found)

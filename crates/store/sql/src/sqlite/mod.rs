@@ -29,10 +29,10 @@ use rusqlite::config::DbConfig;
 use self::clock::{Machine, Mark};
 pub use self::configurations::Configurations;
 pub use self::lost::LostFile;
-pub use self::ownership::Ownership;
+pub use self::ownership::{Ownership, is_served};
 use self::refusal::{failure, is_damage};
 use self::served::Served;
-pub use self::volume::{DEFAULT_SIZE_LIMIT, default_size_limit};
+pub use self::volume::{DEFAULT_SIZE_LIMIT, default_size_limit, volatility};
 use crate::backend::timestamp;
 use crate::error::{Error, ErrorKind};
 

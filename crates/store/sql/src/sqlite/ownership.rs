@@ -87,6 +87,14 @@ impl Ownership {
     }
 }
 
+/// Whether a process has the right to serve this file.
+pub fn is_served(path: &Path) -> bool {
+    let lock = path
+        .canonicalize()
+        .and_then(|real| fs::File::open(beside(&real, "-lock")));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
 /// Creates an empty store at `path`, and returns `false` if another process was faster. It is built
 /// under a temporary name and appears whole or not at all, so an empty file is never ours.
 fn create(path: &Path) -> Result<bool, Error> {

@@ -107,9 +107,7 @@ pub fn refuse_single_mount(path: &Path) -> Result<(), Error> {
 }
 
 /// Returns a warning if the file is on a network, FUSE, in-memory or overlay file system.
-#[cfg(target_os = "linux")]
 pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
-    // The magic numbers of statfs(2).
     const NETWORK: [u64; 7] = [
         0x6969,
         0x517b,
@@ -119,15 +117,22 @@ pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
         0x00c3_6400,
         0x6573_5546,
     ];
+
+    if NETWORK.contains(&file_system(path)?) {
+        return Some(
+            "it is on a network or FUSE file system, whose locks and flushes may fail: use a local disk",
+        );
+    }
+    volatility(path)
+}
+
+/// Says why a file at this path doesn't outlast a restart, if it doesn't.
+pub fn volatility(path: &Path) -> Option<&'static str> {
     const MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
     const OVERLAY: u64 = 0x794c_7630;
 
-    let kind = u64::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type)).ok()?;
-    if NETWORK.contains(&kind) {
-        Some(
-            "it is on a network or FUSE file system, whose locks and flushes may fail: use a local disk",
-        )
-    } else if MEMORY.contains(&kind) {
+    let kind = file_system(path)?;
+    if MEMORY.contains(&kind) {
         Some("it is on a file system in memory, so a reboot loses the records: use a disk")
     } else {
         (kind == OVERLAY).then_some(
@@ -136,7 +141,13 @@ pub fn risk_of_file_system(path: &Path) -> Option<&'static str> {
     }
 }
 
+/// The magic number of statfs(2).
+#[cfg(target_os = "linux")]
+fn file_system(path: &Path) -> Option<u64> {
+    u64::try_from(i128::from(rustix::fs::statfs(path).ok()?.f_type)).ok()
+}
+
 #[cfg(not(target_os = "linux"))]
-pub const fn risk_of_file_system(_: &Path) -> Option<&'static str> {
+const fn file_system(_: &Path) -> Option<u64> {
     None
 }

@@ -185,7 +185,7 @@ fn a_further_listener_is_quiet_if_it_finds_the_records() {
     let old = file(&[&verifier(&json!({}))]);
     let by_email = json!({ "providers": { "login": provider("a", "x-account", "email") } });
 
-    for (patch, expected) in [(json!({}), ""), (by_email, "warning not-compared")] {
+    for (patch, expected) in [(json!({}), ""), (by_email, "error not-compared")] {
         let mut listener = file(&[&verifier(&patch)])["static_resources"]["listeners"][0].take();
         listener["name"] = json!("tls");
         let mut new = old.clone();

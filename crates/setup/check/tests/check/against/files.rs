@@ -248,11 +248,11 @@ fn filters_are_paired_across_kinds_of_files() {
     let rows = [
         (&running, &both, ""),
         (&running, &edited(&both, "x-a", "x-b"), "error changed-scope"),
-        (&both, &pay, "warning not-compared"),
-        (&pay, &both, "warning not-compared"),
+        (&both, &pay, "error not-compared"),
+        (&pay, &both, "error not-compared"),
         (&pay, &wasm_plugin("renamed", &plugin()), "error changed-store"),
         (&plugin().to_string(), &pay, "warning changed-store"),
-        (&edited(&pay, "\"shared\"", "\"mistake\""), &pay, "warning not-compared"),
+        (&edited(&pay, "\"shared\"", "\"mistake\""), &pay, "error not-compared"),
     ];
     for (old, new, expected) in rows {
         let report = compare(old, new);

@@ -219,6 +219,6 @@ fn an_expression_without_an_automaton_gives_a_warning() {
     let (old, new) = (config(std::slice::from_ref(&rest)), config(&[odd, rest]));
     assert_eq!(
         summary(&compare_each(&[(old, new)])[0]),
-        "warning not-compared"
+        "error not-compared"
     );
 }

@@ -50,7 +50,7 @@ fn a_filter_that_both_read_from_one_file_is_not_called_unchanged() {
         let folder = Scratch::new();
         let old = folder.put("old.yaml", &bootstrap);
 
-        assert_eq!(compare(BOOTSTRAP, old), "warning not-compared");
+        assert_eq!(compare(BOOTSTRAP, old), "error not-compared");
     }
 }
 
@@ -60,7 +60,7 @@ fn routes_that_both_read_from_one_file_are_not_called_unchanged() {
     let folder = Scratch::new();
     let old = folder.put("old.yaml", &read(bootstrap));
 
-    assert_eq!(compare(bootstrap, old), "warning not-compared");
+    assert_eq!(compare(bootstrap, old), "error not-compared");
 }
 
 #[test]
@@ -70,17 +70,17 @@ fn old_routes_that_cannot_be_read_are_not_called_unchanged() {
     let old = read(bootstrap).replace("envoy/rds/routes.yaml", "gone.yaml");
 
     let found = compare(bootstrap, folder.put("old.yaml", &old));
-    assert_eq!(found, "warning not-compared");
+    assert_eq!(found, "error not-compared");
 }
 
 /// The copy beside the new file may be stale, or the one that Envoy will read.
 #[test]
-fn of_two_possible_new_files_that_of_the_working_directory_counts_with_a_warning() {
+fn of_two_possible_new_files_that_of_the_working_directory_counts_but_is_doubted() {
     let old = copy_with_scope("x-tenant");
     let new = copy_with_scope("x-tenant");
 
     let found = compare(new.path().join(BOOTSTRAP), old.path().join(BOOTSTRAP));
-    assert_eq!(found, "error changed-scope, warning not-compared");
+    assert_eq!(found, "error changed-scope, error not-compared");
 }
 
 /// The shipped bootstrap with its filter in the file `filter`, before it is written to `output`.
@@ -107,7 +107,7 @@ fn a_stale_copy_beside_a_generated_file_hides_no_change() {
 
     let new = generated(&new.path().join(BOOTSTRAP), FILTER);
     let found = compare_generated(new, old.path().join(BOOTSTRAP));
-    assert_eq!(found, [Code::NotCompared, Code::ChangedScope]);
+    assert_eq!(found, [Code::ChangedScope, Code::NotCompared]);
 }
 
 #[test]

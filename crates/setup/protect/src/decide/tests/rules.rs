@@ -169,7 +169,8 @@ fn a_rule_in_front_is_refused_unless_it_matches_other_requests() {
         (json!({ "hosts": ["*.test"] }), "from rule new"),
         (json!({ "path": { "exact": "/v1/pay/" } }), "from rule new"),
         (json!({ "hosts": ["a.test", "*.b.test"] }), ""),
-        (json!({ "methods": ["PUT"] }), ""),
+        (json!({ "methods": ["PUT"] }), "from rule new"),
+        (json!({ "methods": ["PURGE"] }), ""),
         (json!({ "path": { "regex": "/v[0-9]/refund" } }), ""),
     ] {
         let new = json!({ "name": "new", "namespace": "apart", "match": matcher });

@@ -13,13 +13,14 @@ use crate::{
 const STORE: &str = "postgres://127.0.0.1:5432/payments";
 
 /// The columns of the table: the ways for the user's own bootstrap, and those for the built-in one.
-const OWN: [Way; 6] = [
+const OWN: [Way; 7] = [
     Way::Protect,
     Way::Against,
     Way::Snippet,
     Way::Start,
     Way::Hangup,
     Way::Fallback,
+    Way::Deployed,
 ];
 const BUILT_IN: [Way; 5] = [
     Way::Protect,
@@ -45,23 +46,23 @@ fn table() -> Vec<Row> {
     let [a, b, _] = VARIABLES;
 
     vec![
-        //                                                                                                 own         built-in
-        row("a longer life",   None,              "/rules/0/record_ttl",      json!("48h"),                "- - - - - -  - - - - -"),
-        row("a wider path",    None,              "/rules/0/match/path",      json!({"prefix": "/"}),      "- - - - - -  - - - - -"),
-        row("key prefix",      Some(Store),       "/store/redis/key_prefix",  json!("other:"),             "R R w R R R  R R R R R"),
-        row("scope",           Some(Scope),       "/rules/0/scope",           json!([{"constant": "b"}]),  "R R w R R R  R R R R R"),
-        row("namespace",       Some(Namespace),   "/rules/0/namespace",       json!("other"),              "R R w R R R  R R R R R"),
-        row("key",             Some(Key),         "/rules/0/header",          json!("x-key"),              "R R w R R R  R R R R R"),
+        //                                                                                                 own           built-in
+        row("a longer life",   None,              "/rules/0/record_ttl",      json!("48h"),                "- - - - - - -  - - - - -"),
+        row("a wider path",    None,              "/rules/0/match/path",      json!({"prefix": "/"}),      "- - - - - - -  - - - - -"),
+        row("key prefix",      Some(Store),       "/store/redis/key_prefix",  json!("other:"),             "R R w R R R R  R R R R R"),
+        row("scope",           Some(Scope),       "/rules/0/scope",           json!([{"constant": "b"}]),  "R R w R R R R  R R R R R"),
+        row("namespace",       Some(Namespace),   "/rules/0/namespace",       json!("other"),              "R R w R R R R  R R R R R"),
+        row("key",             Some(Key),         "/rules/0/header",          json!("x-key"),              "R R w R R R R  R R R R R"),
         // Another variable may hold the same key.
-        row("hash key",        Some(HashKey),     "/protect/hash_key_env",    json!(a),                    "w w w R R w  w R R R w"),
-        row("seal key",        Some(SealKey),     "/protect/keys/0/env",      json!(b),                    "w w w R R w  w w w w w"),
-        row("a narrower path", Some(Coverage),    "/rules/0/match/path",      json!({"prefix": "/pay/a"}), "R R w R R R  R R R R R"),
-        row("mode: off",       Some(Coverage),    "/rules/0/mode",            json!("off"),                "R R w R R R  R w w w R"),
-        row("mode: shadow",    Some(Coverage),    "/rules/0/mode",            json!("shadow"),             "R R w R R R  R w w w R"),
-        row("fingerprint",     Some(Fingerprint), "/rules/0/fingerprint",     json!({"headers": ["x-a"]}), "R R w R R R  R R R R R"),
-        row("policy",          Some(Policy),      "/rules/0/on_failure",      json!("release"),            "w w w R R w  w R R R w"),
-        row("format",          Some(Format),      "/store/redis/format",      json!("compact"),            "w w w R R w  w w w w w"),
-        row("limit",           Some(Limit),       "/rules/0/max_request_body_bytes", json!(1000),          "w w w R R w  w w w w w"),
+        row("hash key",        Some(HashKey),     "/protect/hash_key_env",    json!(a),                    "w w w R R w R  w R R R w"),
+        row("seal key",        Some(SealKey),     "/protect/keys/0/env",      json!(b),                    "w w w R R w w  w w w w w"),
+        row("a narrower path", Some(Coverage),    "/rules/0/match/path",      json!({"prefix": "/pay/a"}), "R R w R R R R  R R R R R"),
+        row("mode: off",       Some(Coverage),    "/rules/0/mode",            json!("off"),                "R R w R R R R  R w w w R"),
+        row("mode: shadow",    Some(Coverage),    "/rules/0/mode",            json!("shadow"),             "R R w R R R R  R w w w R"),
+        row("fingerprint",     Some(Fingerprint), "/rules/0/fingerprint",     json!({"headers": ["x-a"]}), "R R w R R R R  R R R R R"),
+        row("policy",          Some(Policy),      "/rules/0/on_failure",      json!("release"),            "w w w R R w R  w R R R w"),
+        row("format",          Some(Format),      "/store/redis/format",      json!("compact"),            "w w w R R w w  w w w w w"),
+        row("limit",           Some(Limit),       "/rules/0/max_request_body_bytes", json!(1000),          "w w w R R w w  w w w w w"),
     ]
 }
 
@@ -95,6 +96,7 @@ fn judge(way: Way, old: &Protected, next: &Protected, accepted: &Accepted) -> Ve
         Way::Start | Way::Fallback if is_built_in => None,
         Way::Protect | Way::Start => Some(Origin::LastOutput(old)),
         Way::Against | Way::Snippet => Some(Origin::Named),
+        Way::Deployed => Some(Origin::Served(old)),
         Way::Fallback => Some(Origin::Failed { was_live: true }),
     };
     match origin {
@@ -110,7 +112,7 @@ fn judge(way: Way, old: &Protected, next: &Protected, accepted: &Accepted) -> Ve
 
     let next = match way {
         Way::Against | Way::Snippet => Next::Files(&next.tree),
-        Way::Protect | Way::Start | Way::Hangup | Way::Watcher | Way::Fallback => {
+        Way::Protect | Way::Start | Way::Deployed | Way::Hangup | Way::Watcher | Way::Fallback => {
             Next::Planned(next)
         }
     };
@@ -209,7 +211,11 @@ fn a_route_that_names_a_rule_with_another_scope_is_refused() {
     let bootstrap = testkit::files::sample_bootstrap();
     let [old, next] =
         [route, &with_rule].map(|text| own_with(&bootstrap.replace(route, text), &settings, STORE));
-    let refusals = OWN.map(|way| {
+    // A start compares only the filter's settings and the store of an output.
+    let [ways @ .., Way::Deployed] = OWN else {
+        panic!()
+    };
+    let refusals = ways.map(|way| {
         let verdict = judge(way, &old, &next, &Accepted::default());
         assert!(
             verdict
