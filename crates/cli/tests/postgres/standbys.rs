@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use idempotency_sql_store::{Location, Standbys};
+use idempotency_sql_store::{Inspection, Location, Standbys};
 use testkit::Postgres;
 use testkit::postgres::program;
 use testkit::process::Process;
@@ -11,7 +11,11 @@ use testkit::scratch::Scratch;
 
 fn standbys(store: &str) -> Standbys {
     let location = Location::parse(store, "".as_ref()).unwrap();
-    location.standbys(Duration::from_secs(20)).unwrap()
+    let Location::Postgres(server) = location else {
+        panic!("{location} is no server");
+    };
+    let inspection = Inspection::open(&server, Duration::from_secs(20)).unwrap();
+    inspection.standbys().unwrap()
 }
 
 #[test]

@@ -8,18 +8,15 @@ use testkit::exit;
 use super::{Folder, REDIS, SHOP, without_writing};
 
 /// Lines for the shop's virtual host, each with a secret.
-const SECRETS: [&str; 6] = [
+const SECRETS: [&str; 8] = [
+    "request_headers_to_add: [{ header: { key: Ocp-Apim-Subscription-Key, value: s3cret-value } }]",
+    "request_headers_to_add: [{ header: { key: x-shop, value: s3cret-value } }]",
     "request_headers_to_add: [{ header: { key: x-api-key, value: s3cret-value } }]",
     "metadata: { filter_metadata: { own: { private_key: { inline_string: s3cret-value } } } }",
     "metadata: { filter_metadata: { own: { credentials: [{ key: s3cret-value-secret, client: a }] } } }",
     "metadata: { filter_metadata: { own: { clientSecret: s3cret-value } } }",
     "metadata: { filter_metadata: { own: { code: 'local password = \"s3cret-value\"' } } }",
     "# The old one: https://shop:s3cret-value@127.0.0.1/",
-];
-const HARMLESS: [&str; 3] = [
-    "request_headers_to_add: [{ header: { key: x-shop, value: first } }]",
-    "metadata: { filter_metadata: { own: { private_key: { filename: key.pem } } } }",
-    "metadata: { filter_metadata: { own: { token_endpoint: /token, token_bucket: { fill_interval: 1s } } } }",
 ];
 
 fn set_mode(folder: &Folder, name: &str, mode: u32) {
@@ -69,7 +66,7 @@ fn a_wider_output_gets_no_secret_until_the_user_narrows_it() {
         set_mode(&folder, "protected.yaml", mode);
 
         let ended = without_writing(&folder, || folder.protect_offline())
-            .expect(exit::USAGE, "run `chmod 600 protected.yaml`");
+            .expect(exit::FINDINGS, "run `chmod 600 protected.yaml`");
         assert!(!ended.err.contains("s3cret-value"), "{ended:?}");
         assert_eq!(mode_of_output(&folder), mode);
     }
@@ -80,15 +77,32 @@ fn a_wider_output_gets_no_secret_until_the_user_narrows_it() {
 }
 
 #[test]
-fn a_wider_output_keeps_its_mode_and_takes_an_edit_without_a_secret() {
-    for line in HARMLESS {
-        let folder = with_public_output();
-        put_bootstrap(&folder, line);
+fn a_wider_output_keeps_its_mode_and_takes_accepted_text_of_either_source() {
+    let folder = with_public_output();
+    put_bootstrap(&folder, SECRETS[1]);
+    folder
+        .run("protect --offline --allow output-readable")
+        .expect(0, "wrote protected.yaml");
+    assert_eq!(mode_of_output(&folder), 0o644);
 
-        folder.protect_offline().expect(0, "wrote protected.yaml");
+    // The output has no comment of the settings.
+    set_mode(&folder, "idempotency.yaml", 0o600);
+    folder.edit(
+        "idempotency.yaml",
+        "rules:",
+        "# An unheard-of remark.\nrules:",
+    );
+    folder.protect_offline().expect(0, "wrote protected.yaml");
+    folder.edit("idempotency.yaml", "rules:", "rules:\n- { name: refunds, match: { path: { prefix: /refunds } }, scope: [{ constant: pepper }] }");
+    without_writing(&folder, || folder.protect_offline())
+        .expect(exit::FINDINGS, "idempotency.yaml has new text");
 
-        assert_eq!(mode_of_output(&folder), 0o644, "{line}");
-    }
+    folder.edit(
+        "idempotency.yaml",
+        "rules:",
+        "# validate --allow output-readable\nrules:",
+    );
+    folder.protect_offline().expect(0, "wrote protected.yaml");
 }
 
 #[test]

@@ -140,3 +140,64 @@ async fn a_marker_that_cannot_be_written_only_causes_a_warning() {
     running.wait_output("its existence can't be noted").await;
     assert!(running.ask(&payment("first")).await.ran());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_spelling_of_the_server_gets_no_new_table_but_another_application_does() {
+    let postgres = Postgres::start();
+    let gateway = Gateway::new().await;
+    let flags = format!("--scope shared --store {}", postgres.url());
+    let running = gateway.start(&flags).await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    let backup = postgres.dump();
+    postgres.sql(DROP);
+    let respelt = flags.replace("127.0.0.1", "localhost");
+    let running = start_without_store(&gateway, &respelt).await;
+    postgres.restore(&backup);
+    assert!(pay(&running, "first").await.is_replay());
+
+    let billing = Gateway::new().await;
+    let mut command = billing.command(&format!(
+        "--scope shared --store {}",
+        postgres.create_database("billing")
+    ));
+    command.env(STATE_HOME, gateway.folder.path().join("state"));
+    assert!(
+        Running::from_command(command)
+            .await
+            .ask(&payment("first"))
+            .await
+            .ran()
+    );
+    assert_eq!(gateway.service.executions_of("first"), 1);
+}
+
+/// As under systemd's `DynamicUser`, whose name only a dynamically linked program can look up.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_without_a_home_has_the_state_folder_of_the_variable() {
+    let gateway = Gateway::new().await;
+    let homeless = || {
+        let usual = gateway.command(IN_FILE);
+        let mut command = std::process::Command::new("unshare");
+        command
+            .args(["--map-user=61184", "--map-group=61184"])
+            .arg(usual.get_program())
+            .args(usual.get_args())
+            .envs(
+                usual
+                    .get_envs()
+                    .filter_map(|(name, value)| Some((name, value?))),
+            )
+            .env_remove("HOME")
+            .current_dir(gateway.folder.path());
+        Running::from_command(command)
+    };
+    let running = homeless().await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    fs::remove_file(gateway.folder.path().join("records.db")).unwrap();
+    assert_eq!(homeless().await.ask(&payment("first")).await.status, 503);
+    assert_eq!(gateway.service.executions_of("first"), 1);
+}

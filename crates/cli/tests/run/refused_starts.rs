@@ -45,8 +45,12 @@ impl Gateway {
     }
 
     /// Returns the message of a start that must be refused.
-    async fn refusal(&self, flags: &str) -> String {
-        let mut run = Process::start(self.command(flags), self.folder.put("run.log", ""));
+    pub async fn refusal(&self, flags: &str) -> String {
+        self.refusal_of(self.command(flags)).await
+    }
+
+    pub async fn refusal_of(&self, command: Command) -> String {
+        let mut run = Process::start(command, self.folder.put("run.log", ""));
         assert_eq!(run.exit_code().await, REFUSED, "{}", run.output());
         run.output()
     }
@@ -260,7 +264,7 @@ async fn a_redis_that_can_lose_records_is_refused_at_every_start_until_accepted(
     let gateway = Gateway::new().await;
     let settings = "rules: [{ name: pay, scope: [{ header: x-account-id }] }]";
     gateway.folder.put("idempotency.yaml", settings);
-    let store = format!("--store redis://{}", redis.addr());
+    let store = format!("--store redis://{} --same-application", redis.addr());
     let said = gateway.refusal(&store).await;
     let lines = Vec::from_iter(
         said.split('`')
@@ -281,4 +285,25 @@ async fn a_redis_that_can_lose_records_is_refused_at_every_start_until_accepted(
     assert!(running.ask(&payment("second")).await.ran());
     assert!(running.ask(&payment("second")).await.is_replay());
     assert_eq!(gateway.service.executions_of("second"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scope_that_any_peer_can_forge_is_refused_beyond_loopback() {
+    let gateway = Gateway::new().await;
+    // No start gets as far as to listen there.
+    let flags = format!(
+        "run --upstream {} {BY_ACCOUNT} --store records.db --listen 0.0.0.0:0",
+        url(&gateway.service)
+    );
+    let mut public = command(&Vec::from_iter(flags.split(' ')));
+    public
+        .current_dir(gateway.folder.path())
+        .env("ENVOY_PATH", binary());
+
+    let said = gateway.refusal_of(public).await;
+    assert!(
+        said.contains("--trusted-proxy") && said.contains("--allow scope-forgeable"),
+        "{said}"
+    );
+    assert!(gateway.service.requests().is_empty());
 }

@@ -8,6 +8,7 @@ mod inline;
 mod mesh_names;
 mod pause;
 mod postgres;
+mod settings;
 mod settle;
 
 use std::collections::BTreeSet;
@@ -117,7 +118,12 @@ fn each_alert_has_a_test_case() {
         &LOST_RECORD_ALERTS,
         &LOST_WRITE_ALERTS,
         &BACKSTOP_ALERTS,
-        &[inline::ALERT, pause::ALERT, postgres::ALERT],
+        &[
+            inline::ALERT,
+            pause::ALERT,
+            postgres::ALERT,
+            settings::ALERT,
+        ],
         &settle::ALERTS,
         &capacity::ALERTS,
     ]

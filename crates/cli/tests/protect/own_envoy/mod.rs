@@ -3,9 +3,15 @@
 
 mod applying;
 mod both_kinds;
+mod deployed;
 mod encodings;
+mod machines;
+mod methods;
 mod notes;
+mod overlapping;
+mod refusing_stop;
 mod reload;
+mod retried_attempt;
 mod slow_start;
 mod start;
 mod stop;
@@ -91,6 +97,34 @@ impl Shop {
                   headers: [ { name: x-api-key, string_match: { exact: '${API_KEY}' } } ]
                 direct_response: { status: 204 }";
         self.folder.edit("envoy.yaml", "routes:", routes);
+    }
+
+    /// Adds fields in front of `static_resources`, and applies them. An `admin` among them replaces
+    /// that of the settings.
+    fn add_to_bootstrap(&self, fields: &str) {
+        if fields.starts_with("admin") {
+            self.remove_admin();
+        }
+        let start = format!("{fields}\nstatic_resources:");
+        self.folder.edit("envoy.yaml", "static_resources:", &start);
+        self.protect();
+    }
+
+    fn remove_admin(&self) {
+        let line = format!("  admin: {}\n", self.admin.addr());
+        self.folder.edit("idempotency.yaml", &line, "");
+    }
+
+    /// Gives Envoy the admin interface that `init` chooses.
+    fn use_admin_socket(&self) {
+        self.remove_admin();
+        self.set("admin: unix:admin.sock");
+    }
+
+    /// Asserts that the payment `key` has run once, and is replayed.
+    async fn assert_replays(&self, key: &str) {
+        assert!(self.pay(key).await.is_replay());
+        assert_eq!(self.service.executions_of(key), 1);
     }
 
     fn command(&self, arguments: &[&str]) -> Command {

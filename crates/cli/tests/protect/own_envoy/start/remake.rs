@@ -247,7 +247,7 @@ async fn an_output_of_protect_that_does_not_start_gives_way_to_the_last_one_that
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_start_warns_of_older_settings_that_came_back_with_their_output() {
+async fn a_start_refuses_an_output_that_was_compared_with_nothing() {
     for (now, older) in [
         ("scope: shared", OTHER_SCOPE),
         ("mode: enforce", "mode: shadow"),
@@ -258,14 +258,13 @@ async fn a_start_warns_of_older_settings_that_came_back_with_their_output() {
         assert_runs_once(&shop, "order-1").await;
         stop(run).await;
 
-        // Like a checkout, this compares nothing.
         fs::remove_file(shop.folder.0.path().join("protected.yaml")).unwrap();
         shop.folder.edit(SETTINGS, now, older);
         shop.folder.protect_offline().expect(0, "wrote");
 
         let run = shop.start(&[]).await;
-        wait_for_output(&run, "live records of an earlier configuration").await;
-        assert_eq!(shop.service.executions_of("order-1"), 1);
+        wait_for_output(&run, "live records of earlier settings").await;
+        shop.assert_replays("order-1").await;
         stop(run).await;
     }
 }

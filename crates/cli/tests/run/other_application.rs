@@ -1,0 +1,48 @@
+//! Two applications under `run` with flags don't share a namespace by accident.
+
+use testkit::Redis;
+
+use super::refused_starts::{Gateway, payment, stop};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_upstream_is_refused_until_it_is_confirmed_and_then_both_can_restart() {
+    let redis = Redis::start().await;
+    let flags = format!("--scope shared --store redis://{}", redis.addr());
+    let (shop, other) = (Gateway::new().await, Gateway::new().await);
+    let running = shop.start(&flags).await;
+    assert!(running.ask(&payment("first")).await.ran());
+    stop(running).await;
+
+    let said = other.refusal(&flags).await;
+    assert!(
+        said.contains("--same-application") && said.contains("--namespace"),
+        "{said}"
+    );
+
+    // The confirmation lasts although no payment has followed it.
+    stop(other.start(&format!("{flags} --same-application")).await).await;
+    for gateway in [&other, &shop] {
+        let running = gateway.start(&flags).await;
+        assert!(running.ask(&payment("first")).await.is_replay());
+        stop(running).await;
+    }
+    assert_eq!(
+        (
+            shop.service.executions_of("first"),
+            other.service.executions_of("first")
+        ),
+        (1, 0)
+    );
+
+    // As the refusal advises for another application.
+    let billing = Gateway::new().await;
+    billing
+        .init(&format!(
+            "--store redis://{} --namespace billing",
+            redis.addr()
+        ))
+        .expect(0, "wrote");
+    let running = billing.start("").await;
+    assert!(running.ask(&payment("first")).await.ran());
+    assert_eq!(billing.service.executions_of("first"), 1);
+}
