@@ -69,7 +69,7 @@ fn a_limit_for_each_try_splits_the_route_of_an_enforced_rule_only() {
     );
 
     // Under a shadow rule, only the original route exists.
-    assert_eq!(shadow, enforced[1..]);
+    assert_eq!(shadow, enforced[2..]);
 }
 
 #[test]
