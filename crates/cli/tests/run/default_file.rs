@@ -33,7 +33,7 @@ fn run_at(gateway: &Gateway, service: &FakeService, port: &Port, flags: &[&str])
 fn choices(said: &str) -> Vec<String> {
     let after_flag = said.split("--store ").skip(1);
     after_flag
-        .map(|text| text.split([' ', '"']).next().unwrap().to_owned())
+        .map(|text| text.split([' ', '"', '\n']).next().unwrap().to_owned())
         .collect()
 }
 
@@ -69,6 +69,18 @@ async fn a_service_that_moves_keeps_its_records_and_two_services_keep_their_own(
     assert!(running.ask(&payment("first")).await.is_replay());
     assert_eq!(moved.executions_of("first"), 0);
     stop(running).await;
+
+    // A file of settings would get another store too.
+    let mut init = command(&[
+        "init",
+        "--scope=header:x-account-id",
+        "--upstream",
+        &url(&moved),
+    ]);
+    init.args(["--listen", &port.addr().to_string()])
+        .current_dir(gateway.folder.path())
+        .env(STATE_HOME, gateway.folder.path().join("state"));
+    assert_eq!(&choices(&gateway.refusal_of(init).await)[0], same);
 
     stop(Running::from_command(run_at(&gateway, &moved, &port, &["--store", other])).await).await;
     let running = Running::from_command(run_at(&gateway, &moved, &port, &[])).await;

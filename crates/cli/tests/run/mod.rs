@@ -22,6 +22,7 @@ mod mistakes;
 mod on_call;
 mod operation;
 mod other_application;
+mod outage;
 mod pause;
 mod postgres;
 mod recipes;

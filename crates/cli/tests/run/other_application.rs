@@ -1,6 +1,7 @@
-//! Two applications under `run` with flags don't share a namespace by accident.
+//! Two applications under `run` don't share a namespace by accident.
 
 use testkit::Redis;
+use testkit::cli::url;
 
 use super::refused_starts::{Gateway, payment, stop};
 
@@ -45,4 +46,11 @@ async fn another_upstream_is_refused_until_it_is_confirmed_and_then_both_can_res
     let running = billing.start("").await;
     assert!(running.ask(&payment("first")).await.ran());
     assert_eq!(billing.service.executions_of("first"), 1);
+
+    // A copy of those settings for yet another service.
+    let copy = Gateway::new().await;
+    let settings = std::fs::read_to_string(billing.folder.path().join("idempotency.yaml")).unwrap();
+    let settings = settings.replace(&url(&billing.service), &url(&copy.service));
+    copy.folder.put("idempotency.yaml", &settings);
+    assert!(copy.refusal("").await.contains("--same-application"));
 }

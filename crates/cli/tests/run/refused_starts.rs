@@ -307,3 +307,49 @@ async fn a_scope_that_any_peer_can_forge_is_refused_beyond_loopback() {
     );
     assert!(gateway.service.requests().is_empty());
 }
+
+async fn assert_an_acceptance_outlasts_the_off_switch(store: &str) {
+    let gateway = Gateway::new().await;
+    let write = |header: &str, mode: &str| {
+        let rule = format!("{{ name: pay, scope: [{{ header: {header} }}], mode: '{mode}' }}");
+        let settings = format!("run: {{ store: '{store}' }}\nrules: [{rule}]");
+        gateway.folder.put("idempotency.yaml", &settings);
+    };
+    let protect = |line: &str| run_in(gateway.folder.path(), &Vec::from_iter(line.split(' ')));
+    write("x-account-id", "enforce");
+    let running = gateway.start("").await;
+    assert!(running.ask(&payment("first")).await.ran());
+
+    write("x-tenant", "enforce");
+    protect("protect --allow changed-scope").expect(0, "live");
+    assert!(running.ask(&payment("second")).await.ran());
+    for mode in ["off", "enforce"] {
+        write("x-tenant", mode);
+        protect("protect --allow changed-coverage").expect(0, "");
+    }
+    assert!(running.ask(&payment("second")).await.is_replay());
+    stop(running).await;
+
+    write("x-tenant", "shadow");
+    stop(gateway.start("").await).await;
+    write("x-other", "enforce");
+    gateway.fallback("", "second").await;
+
+    write("x-tenant", "shadow");
+    stop(gateway.start("").await).await;
+    write("x-tenant", "enforce");
+    let running = gateway.start("").await;
+    assert!(running.ask(&payment("second")).await.is_replay());
+    assert!(!running.output().contains("enforced last"));
+    assert_eq!(gateway.service.executions_of("second"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_acceptance_outlasts_the_off_switch() {
+    let redis = Redis::start().await;
+    let url = redis.blocking().url();
+    tokio::join!(
+        assert_an_acceptance_outlasts_the_off_switch("records.db"),
+        assert_an_acceptance_outlasts_the_off_switch(&url),
+    );
+}

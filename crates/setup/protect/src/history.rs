@@ -3,7 +3,7 @@
 use envoy_yaml::Set;
 use idempotency_check::{Finding, RunStores};
 
-use crate::noted::Noted;
+use crate::noted::{Noted, Relation};
 use crate::protected::Protected;
 
 /// The configurations whose records may still exist.
@@ -47,6 +47,23 @@ impl<'a> History<'a> {
             Origin::LastOutput(last) => Some(last),
             Origin::Named | Origin::Served(_) | Origin::Envoy(_) | Origin::Failed { .. } => None,
         })
+    }
+
+    /// Adds the filter's settings that this process has served, oldest first, after those of the store's
+    /// note. Each was judged against all before it, so its changes to those stay accepted.
+    pub fn add_served<'j>(&mut self, served: impl IntoIterator<Item = &'j String>) {
+        let mut noted = Vec::from_iter(served.into_iter().filter_map(|json| Noted::served(json)));
+        noted.reverse();
+
+        noted.append(&mut self.noted);
+        let mut later = Vec::new();
+        for earlier in &mut noted {
+            earlier.successors.extend_from_slice(&later);
+            if earlier.relation == Relation::SameProcess {
+                later.push(earlier.config.clone());
+            }
+        }
+        self.noted = noted;
     }
 
     /// Whether `protect` has judged what this `output` does to the `earlier` settings. The changes of

@@ -50,7 +50,20 @@ pub fn describe_fallback(changes: &[Finding]) -> String {
     format!(
         "Envoy has the settings that were enforced last, and not those of this start, because {}\n  -> undo the \
          change. To accept it, start the command once with {}",
-        Vec::from_iter(changes.iter().map(Finding::describe)).join("\n"),
+        describe_all(changes),
         accepted::flags(changes)
     )
+}
+
+/// The warning of a start that would have been refused for these `changes`, had the store answered.
+pub fn describe_missing_fallback(changes: &[Finding]) -> String {
+    format!(
+        "the store answers again, and Envoy can't switch to the settings that were enforced last, although {}\n  \
+         -> restart this command now, because retries can run again",
+        describe_all(changes)
+    )
+}
+
+fn describe_all(changes: &[Finding]) -> String {
+    Vec::from_iter(changes.iter().map(Finding::describe)).join("\nand because ")
 }

@@ -36,7 +36,8 @@ pub use self::envoy_section::{EnvoySection, SeenByEnvoy, StoreSettings};
 pub use self::file::{ConfigFile, RunSection};
 pub use self::invalid_option::InvalidOption;
 pub use self::options::{
-    Given, Handling, OptionSource, ProxyOptions, StoreArgs, StoreOptions, for_envoy, for_reading,
+    Given, Handling, LISTEN, OptionSource, ProxyOptions, StoreArgs, StoreOptions, for_envoy,
+    for_reading,
 };
 pub use self::proxy::{Proxy, Tokens};
 pub use self::resolved::Settings;

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use envoy_templates::address::Address;
-use idempotency_run::built_in::default_store;
+use idempotency_run::built_in::{default_file_of_port, default_store};
 use idempotency_run::state_folder;
 use idempotency_run::store_marker;
-use idempotency_settings::DEFAULT_FILE;
+use idempotency_settings::{DEFAULT_FILE, LISTEN};
 use idempotency_sql_store::Location;
 
 use super::Args;
@@ -15,12 +15,19 @@ use crate::exit::Failure;
 /// Returns the file in which `run` has kept this upstream's records, unless the user names a store.
 /// Fails if the folder of the settings has records too, since either choice would lose some.
 pub fn find(args: &Args) -> Result<Option<PathBuf>, Failure> {
-    let Some(file) = file_of_flags(args).filter(|file| has_had_records(file, None)) else {
+    let Some(file) = file_of_flags(args) else {
         return Ok(None);
     };
-
     let beside = args.file.with_file_name(DEFAULT_FILE);
-    if has_had_records(&beside, Some(&args.file)) {
+    let has_records_beside = has_had_records(&beside, Some(&args.file));
+
+    if !has_had_records(&file, None) {
+        return match default_file_of_port(args.proxy.listen.unwrap_or(LISTEN)) {
+            Some(other) if !has_records_beside => Err(may_have_moved(&other)),
+            _ => Ok(None),
+        };
+    }
+    if has_records_beside {
         return Err(Failure::refused(format!(
             "nothing was written, because both {} and {} have been used for records\n  -> pass --store with the one \
              that was used last. Retries of the requests in the other one run again",
@@ -38,6 +45,15 @@ pub fn describe(file: &Path) -> String {
          earlier requests would run again.",
         file.display()
     )
+}
+
+fn may_have_moved(file: &Path) -> Failure {
+    Failure::refused(format!(
+        "nothing was written, because {} has records that may be this service's. With a new file, their retries would \
+         run again\n  -> for the same service, pass --store {}\n  -> for another service, pass --store {DEFAULT_FILE}",
+        file.display(),
+        shlex::try_quote(&file.to_string_lossy()).unwrap_or_default()
+    ))
 }
 
 fn file_of_flags(args: &Args) -> Option<PathBuf> {

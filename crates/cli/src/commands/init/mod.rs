@@ -492,11 +492,16 @@ impl Args {
 
     fn next_command(&self, name: &str) -> String {
         let quoted = shlex::try_quote(name).unwrap_or(name.into());
+        let confirmed = if self.namespace.same_application {
+            " --same-application"
+        } else {
+            ""
+        };
         match &self.proxy.upstream {
             None if self.envoy.is_some() && name == NAME => "idempotency protect".to_owned(),
             None if self.envoy.is_some() => format!("idempotency protect {quoted}"),
-            Some(_) if name == NAME => "idempotency run".to_owned(),
-            Some(_) => format!("idempotency run --config {quoted}"),
+            Some(_) if name == NAME => format!("idempotency run{confirmed}"),
+            Some(_) => format!("idempotency run --config {quoted}{confirmed}"),
             None => format!(
                 "idempotency run --upstream http://127.0.0.1:8080 --store records.db --config {quoted}"
             ),

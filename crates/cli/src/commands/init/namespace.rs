@@ -22,7 +22,7 @@ pub struct NamespaceArgs {
     /// Confirm that whoever already uses this namespace in the store is the same application, such
     /// as another of its hosts.
     #[arg(long, help_heading = "Records")]
-    same_application: bool,
+    pub same_application: bool,
 }
 
 impl NamespaceArgs {

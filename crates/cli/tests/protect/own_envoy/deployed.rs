@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use testkit::{Port, Postgres, Protocol, Redis, Request, send_once};
+use testkit::{Port, Postgres, Protocol, Redis, Request, eventually, send_once};
 
 use super::{Shop, stop};
 
@@ -117,6 +117,17 @@ async fn an_older_commit_gives_way_to_the_settings_that_were_enforced_last() {
     stop(run).await;
 
     // Without the copy, the note does.
+    shop.forget_what_has_served();
+    shop.assert_start_falls_back("second").await;
+
+    // With neither, the note tells once the store is back, and still does at the next start.
+    shop.forget_what_has_served();
+    redis.kill();
+    let run = shop.start(&[]).await;
+    redis.restart().await;
+    eventually("the fallback", async || run.output().contains(FALLBACK)).await;
+    shop.assert_replays("second").await;
+    stop(run).await;
     shop.forget_what_has_served();
     shop.assert_start_falls_back("second").await;
 

@@ -153,13 +153,6 @@ impl Rules {
         })
     }
 
-    /// Whether the section `run` has the upstream.
-    pub fn names_upstream(&self) -> bool {
-        self.section
-            .as_ref()
-            .is_some_and(|run| run.get("upstream").is_some())
-    }
-
     /// Renders the bootstrap of this Envoy with these rules.
     pub(crate) fn render(&self, envoy: &Run) -> String {
         let Loaded { json, config } = &self.settings;

@@ -226,7 +226,8 @@ fn no_section(settings: &ConfigFile) -> Error {
         )
     } else if let Some(run) = settings.plugin.run() {
         format!(
-            "{name} has the section `run`, so it is for `idempotency run`, and none runs with it. {}",
+            "{name} has the section `run`, so it is for `idempotency run`, and none runs with it. Start `run`, which \
+             takes `--allow CODE` too. {}",
             advice_to_leave_run(run)
         )
     } else {
@@ -244,7 +245,7 @@ fn advice_to_leave_run(run: &Node) -> String {
 
     if is_on_sqlite {
         format!(
-            "`protect` can't use its SQLite file. To keep those records with your own Envoy, use `serve-store --store \
+            "`protect` can't use its SQLite file for your own Envoy. To keep those records there, use `serve-store --store \
              FILE` and `envoy-snippet --into FILE --store-service ADDRESS`. {KEY_PREFIX_ADVICE}. With another store, \
              retries of earlier requests run again. Your Envoy's file must then do what the other settings of `run` \
              did, such as forward_key_as"

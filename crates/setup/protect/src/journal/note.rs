@@ -34,7 +34,7 @@ pub struct Note(Content);
 
 enum Content {
     Shared(ConfigHistory),
-    /// One process serves a file, so whatever its last configuration has changed was accepted.
+    /// One process serves a file, so whatever a later configuration has changed was accepted.
     File {
         with_records: Vec<String>,
         last: Option<String>,
@@ -129,15 +129,14 @@ impl Note {
         !sharing.is_empty() && !sharing.iter().any(|entry| entry.has_file_of(&service))
     }
 
-    /// Whether other upstreams use a namespace of `config`, and that of this service never has.
+    /// Whether other upstreams use a namespace of `config`, and neither the upstream nor the file of this
+    /// service ever has.
     pub fn has_only_other_upstreams(&self, service: &Service, config: &Config) -> bool {
         let Content::Shared(history) = &self.0 else {
             return false;
         };
-        let mut entries = history.entries.iter();
 
-        entries.all(|entry| entry.upstream != service.upstream)
-            && service.shares_records_with_others(history, config)
+        !history.knows(service) && service.shares_records_with_others(history, config)
     }
 
     /// Returns what the `next` settings of this service must be compared with.
@@ -145,16 +144,20 @@ impl Note {
         match &self.0 {
             Content::Shared(history) => acceptances::noted(history, service, &next.config),
             Content::File { with_records, last } => {
-                let successors = Vec::from_iter(last.as_deref().and_then(comparable));
+                let mut later = Vec::from_iter(last.as_deref().and_then(comparable));
                 let to_noted = |json: &String| {
-                    Some(Noted {
-                        successors: successors.clone(),
+                    let noted = Noted {
+                        successors: later.clone(),
                         separation: Some("--store"),
                         ..Noted::read(json, Relation::SameFile)?
-                    })
+                    };
+                    later.push(noted.config.clone());
+                    Some(noted)
                 };
 
-                with_records.iter().filter_map(to_noted).collect()
+                let mut noted = Vec::from_iter(with_records.iter().rev().filter_map(to_noted));
+                noted.reverse();
+                noted
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::error::Error;
 
 const REPLICA: &str = "Redis has a replica, but Envoy can't wait until a record has been replicated. After a failover, \
     the latest records may be missing, so retries of those payments can run again";
-const REPLICA_REMEDY: &str = "put the store service in front of Redis, as envoy.store_service does, and start it \
+const REPLICA_REMEDY: &str = "with your own Envoy, put the store service in front of Redis, as envoy.store_service does, and start it \
     with --min-replicas (docs/deploy/redis.md#replicas). Alternatively, use PostgreSQL with a synchronous standby, or never promote the replica";
 const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until each record has been \
     replicated, retries of the latest payments can run again after a failover";

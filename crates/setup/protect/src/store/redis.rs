@@ -15,7 +15,7 @@ use idempotency_settings::RedisLogin;
 use super::findings::{self as risks, Doubt};
 use crate::error::Error;
 
-/// A Redis that has accepted the credentials.
+/// A Redis, with what it has said about itself.
 pub struct Redis {
     /// The address, with the user and the password, wherever they came from.
     pub address: Address,
@@ -27,6 +27,7 @@ pub struct Redis {
 }
 
 /// What the servers that hold the records say about themselves.
+#[derive(Default)]
 pub struct RedisPrimaries {
     /// The memory that records can fill; `None` if Redis has no limit, or doesn't tell.
     pub max_bytes: Option<u64>,
@@ -99,6 +100,17 @@ impl Redis {
             primaries: RedisPrimaries::inspect(session)?,
             store,
         })
+    }
+
+    /// A single server that is down, and so says nothing about itself.
+    pub fn unasked(login: RedisLogin) -> Self {
+        Self {
+            names: vec![login.address.clone()],
+            address: login.address,
+            is_cluster: false,
+            primaries: RedisPrimaries::default(),
+            store: login.session,
+        }
     }
 
     pub fn password(&self) -> Option<&str> {

@@ -9,6 +9,7 @@ use idempotency_sql_store::{Location, is_served, volatility};
 
 use super::default_store::{NAME_PREFIX, REMEDY};
 use crate::Error;
+use crate::state::state_folder;
 
 const SETTINGS: &str = "idempotency.yaml";
 
@@ -88,6 +89,15 @@ impl<'a> DefaultFile<'a> {
             .filter(|file| file.extension().is_some_and(|extension| extension == "db"))
             .filter(may_be_ours)
     }
+}
+
+/// A default file that was served on the port of `listen`, has records, and is not served now.
+pub fn default_file_of_port(listen: SocketAddr) -> Option<PathBuf> {
+    let folder = state_folder()?;
+    let ours = DefaultFile::new(&folder, listen, None);
+
+    ours.of_same_users(&folder)
+        .find(|file| has_unserved_records(file))
 }
 
 fn users_of(file: &Path) -> PathBuf {

@@ -7,6 +7,7 @@ mod default_file;
 pub mod default_store;
 mod files;
 mod first;
+mod known_store;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -14,9 +15,10 @@ use std::time::Duration;
 
 use envoy_admin::address::Address;
 use envoy_yaml::File;
+use idempotency_check::Code;
 pub use idempotency_protect::built_in::Options;
 use idempotency_protect::built_in::Rules;
-use idempotency_protect::journal::{Note, Service};
+use idempotency_protect::journal::{Note, Service, describe_note_failure};
 use idempotency_protect::store::{Redis, acl, risks};
 use idempotency_protect::{Accepted, key_prefix};
 use idempotency_records::session::PASSWORD;
@@ -26,8 +28,10 @@ use idempotency_sql_store::{Location, Purpose};
 use idempotency_store_service::{self as service, Endpoint};
 
 use self::default_file::DefaultFile;
+pub use self::default_file::default_file_of_port;
 use self::files::Files;
 use self::first::First;
+use self::known_store::{KnownStore, OUTAGE};
 use crate::database::{Database, store_marker};
 use crate::event::Reporter;
 use crate::narrator::Subject;
@@ -62,10 +66,25 @@ pub fn run(
     module: &[u8],
     reporter: &dyn Reporter,
 ) -> Result<(), Error> {
+    let accepted = Accepted::new(&options.allow, &[file]);
+    let mut has_outage = false;
     let mut redis = None;
     if let settings::Store::Redis(store) = &mut options.settings.store {
-        let connected = redis.insert(Redis::connect(store.login()?)?);
+        let unasked = Redis::unasked(store.login()?);
+        let records = Store::Redis(Box::new(unasked.store.clone()));
+        let known = KnownStore::new(&records, &options.proxy.upstream);
+
+        let connected = redis.insert(match Redis::connect(store.login()?) {
+            Err(_) if known.has_outage(&records) => {
+                has_outage = true;
+                unasked
+            }
+            connected => connected?,
+        });
         store.is_cluster = connected.is_cluster;
+        // Accepting that finding confirms a setting, so it needs no further warning.
+        let findings = &mut connected.primaries.findings;
+        findings.retain(|risk| risk.code != Code::StoreDurability || !accepted.covers_risk(risk));
         options.store_findings = connected.primaries.all_findings(false);
     }
     let options = &options;
@@ -76,7 +95,7 @@ pub fn run(
     // Before Envoy reads the files, so that no change is missed.
     let certificate = proxy.tls.clone().map(Certificate::watch);
     let mut rules = Rules::load(file, options)?;
-    acl::check(redis, &rules.settings.config)?;
+    acl::check(redis.filter(|_| !has_outage), &rules.settings.config)?;
 
     let records = records(options, redis);
     let operators = Operators::prepare(proxy, records.as_ref())?;
@@ -85,15 +104,35 @@ pub fn run(
     let binary = envoy_binary::find_or_install(&|event| reporter.event(event))?;
 
     // After those checks, so that a start that fails them leaves no new file.
-    let database = open_database(options, choices)?;
+    let known = records
+        .as_ref()
+        .map(|store| (KnownStore::new(store, &proxy.upstream), store));
+    let database = match open_database(options, choices, Purpose::Run) {
+        Err(_)
+            if known
+                .as_ref()
+                .is_some_and(|(known, store)| known.has_outage(store)) =>
+        {
+            has_outage = true;
+            open_database(options, choices, Purpose::Service)?
+        }
+        opened => opened?,
+    };
+
     let service = Service::of_upstream(&proxy.upstream, options.path.as_deref());
-    // A store that doesn't answer refuses nothing. The attempt to write the note warns of it.
+    // A store that doesn't answer refuses nothing yet.
     let note = records.as_ref().zip(key_prefix(&rules.settings.config));
-    let note = note.and_then(|(store, prefix)| Note::read(store, prefix, Some(&service)).ok());
+    let (note, warning) = match note
+        .map(|(store, prefix)| Note::read(store, prefix, Some(&service)))
+    {
+        Some(Err(_)) if has_outage => (None, Some(OUTAGE.to_owned())),
+        // A lost file has a warning of its own, and needs a restart.
+        Some(Err(_)) if database.as_ref().is_some_and(|database| database.is_lost) => (None, None),
+        Some(Err(error)) => (None, Some(describe_note_failure(&error))),
+        note => (note.and_then(Result::ok), None),
+    };
     if let Some((note, store)) = note.as_ref().zip(records.as_ref()) {
-        // `init` has asked this about the upstream of a file.
         if !choices.is_same_application
-            && !rules.names_upstream()
             && note.has_only_other_upstreams(&service, &rules.settings.config)
         {
             return Err(other_application(store));
@@ -108,7 +147,6 @@ pub fn run(
     let signals = Signals::for_proxy();
     let folder = PrivateFolder::create()?;
     let files = Files::new(&folder, proxy, redis, &binary, module)?;
-    let accepted = Accepted::new(&options.allow, &[file]);
     let first = First {
         options,
         file,
@@ -116,7 +154,23 @@ pub fn run(
         service: &service,
         accepted: &accepted,
     };
-    let start = first.choose(rules, note.as_ref())?;
+    let mut start = first.choose(rules, note.as_ref())?;
+    let awaits_note = warning.is_some().then(|| accepted.clone());
+    start.rules.warnings.extend(warning);
+
+    // Envoy can't start without the slots of a cluster, and a file has no outage.
+    if let Some((known, store)) = known
+        && !redis.is_some_and(|redis| redis.is_cluster)
+        && !matches!(
+            store,
+            Store::Database {
+                location: Location::File(_),
+                ..
+            }
+        )
+    {
+        known.remember();
+    }
 
     let noting = records.map(|store| Noting {
         name: redis.map_or_else(
@@ -143,6 +197,7 @@ pub fn run(
     let launch = Launch {
         protected: start.protected,
         accepted: accepted.changes(),
+        awaits_note,
         is_earlier: start.is_earlier,
         has_fallback: None,
         envoy: Envoy {
@@ -164,7 +219,7 @@ pub fn run(
             max_connections: start.envoy.max_connections,
         }),
         source: Source::BuiltIn(source::Settings {
-            name: &file.name,
+            file,
             options,
             redis,
             service,
@@ -210,7 +265,11 @@ fn other_application(store: &Store) -> Error {
     ))
 }
 
-fn open_database(options: &Options, choices: &Choices) -> Result<Option<Database>, Error> {
+fn open_database(
+    options: &Options,
+    choices: &Choices,
+    purpose: Purpose,
+) -> Result<Option<Database>, Error> {
     let settings::Store::Database(database) = &options.settings.store else {
         return Ok(None);
     };
@@ -230,7 +289,7 @@ fn open_database(options: &Options, choices: &Choices) -> Result<Option<Database
     if let Some(default_file) = default_file.as_ref().filter(|_| !marker.exists()) {
         default_file.check_if_new()?;
     }
-    let database = Database::open(database, Purpose::Run, marker)?;
+    let database = Database::open(database, purpose, marker)?;
     if let Some(default_file) = default_file {
         default_file.note_users();
     }

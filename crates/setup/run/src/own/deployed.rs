@@ -24,8 +24,24 @@ pub struct Replacement {
     pub warning: String,
 }
 
+/// Reads the store's note for this `output`. It is `Ok(None)` if this machine has no way to a store.
+pub fn read_note(options: &Options<'_>, output: &LastOutput) -> Result<Option<Note>, Error> {
+    let store = store::with_login(options.store, output).unwrap_or_default();
+    let protected = output.protected().ok();
+    let prefix = protected
+        .as_ref()
+        .and_then(|protected| key_prefix(&protected.settings.config));
+
+    let read = |(store, prefix)| Note::read(&store, prefix, None);
+    store.zip(prefix).map(read).transpose()
+}
+
 /// Returns `None` if this `output` may start. Fails if it may not, and nothing can take its place.
-pub fn check(options: &Options<'_>, output: &LastOutput) -> Result<Option<Replacement>, Error> {
+pub fn check(
+    options: &Options<'_>,
+    output: &LastOutput,
+    note: Option<&Note>,
+) -> Result<Option<Replacement>, Error> {
     // An output that can't be read doesn't start, and a restart empties the embedded store anyway.
     let (Some(_), Ok(mut next)) = (output.store(), output.protected()) else {
         return Ok(None);
@@ -34,13 +50,8 @@ pub fn check(options: &Options<'_>, output: &LastOutput) -> Result<Option<Replac
     let config = &next.settings.config;
     let service = Service::of_own_envoy(Path::new(&settings.name), config);
 
-    // A store that doesn't answer refuses nothing.
     let store = store::with_login(options.store, output).unwrap_or_default();
-    let note = store.as_ref().zip(key_prefix(config));
-    let note = note.and_then(|(store, prefix)| Note::read(store, prefix, None).ok());
-    let noted = note
-        .as_ref()
-        .map(|note| note.noted(&service, &next.settings));
+    let noted = note.map(|note| note.noted(&service, &next.settings));
 
     let served = Served::of(output);
     let is_new_store = noted.as_ref().is_some_and(Vec::is_empty) && !served.exists();
@@ -77,7 +88,7 @@ pub fn check(options: &Options<'_>, output: &LastOutput) -> Result<Option<Replac
     }
 
     let from_note = || {
-        let earlier = note.as_ref()?.last_enforced(&service, &next.settings)?;
+        let earlier = note?.last_enforced(&service, &next.settings)?;
         let planned = plan_with_noted(settings, earlier, &next.settings.config, options.module);
         output.with_content(&planned.ok()?.file.bytes).ok()
     };

@@ -1,8 +1,8 @@
 //! Checks one output, starts its store service, and hands it to the supervisor.
 
 use idempotency_check::Code;
-use idempotency_protect::Obstacle;
 use idempotency_protect::folder::LastOutput;
+use idempotency_protect::{Accepted, Obstacle};
 
 use super::{Options, absolute, admin, store};
 use crate::Error;
@@ -21,6 +21,8 @@ pub struct Launcher<'a> {
     pub envoy: &'a Envoy,
     /// Whether the next output takes the place of what the files say.
     pub is_earlier: bool,
+    /// Whether the store's note could not be read.
+    pub awaits_note: bool,
     pub reporter: &'a dyn Reporter,
 }
 
@@ -74,7 +76,8 @@ impl Launcher<'_> {
             protected,
             is_earlier: self.is_earlier,
             has_fallback,
-            // Each change that the user has not accepted was refused by now.
+            awaits_note: self.awaits_note.then(|| Accepted::new(options.allow, &[])),
+            // Each change that the user has not accepted is refused before the settings are noted.
             accepted: Code::ALL
                 .iter()
                 .copied()

@@ -17,6 +17,7 @@ use std::path::{self, Path, PathBuf};
 use envoy_yaml::File;
 use idempotency_protect::Way;
 use idempotency_protect::folder::LastOutput;
+use idempotency_protect::journal::describe_note_failure;
 use idempotency_settings::StoreArgs;
 
 use self::fallback::Failed;
@@ -70,13 +71,18 @@ pub fn run(options: &Options<'_>, last: &LastOutput, reporter: &dyn Reporter) ->
     remark.report(reporter);
 
     let mut chosen = remade.as_ref().map_or(last, |remade| &remade.output);
+    // A store that doesn't answer refuses nothing yet.
+    let note = deployed::read_note(options, chosen)
+        .inspect_err(|error| warn(describe_note_failure(error)));
     let mut launcher = Launcher {
         options,
         envoy: &envoy,
         is_earlier: remark.is_warning(),
+        awaits_note: note.is_err(),
         reporter,
     };
-    if let Some(replacement) = deployed::check(options, chosen)? {
+    if let Some(replacement) = deployed::check(options, chosen, note.unwrap_or_default().as_ref())?
+    {
         warn(replacement.warning);
         launcher.is_earlier = true;
         return launcher.run(&replacement.output, None, &mut Attempt::default());

@@ -13,6 +13,7 @@ use envoy_yaml::File;
 use idempotency::config::Config;
 use idempotency_protect::journal::Service;
 use idempotency_protect::{Accepted, Protected};
+use serde_json::Value;
 
 pub use self::output::Output;
 pub use self::served::Served;
@@ -31,7 +32,7 @@ impl Source<'_> {
     /// The name of the file that a change replaces.
     pub fn name(&self) -> &str {
         match self {
-            Self::BuiltIn(source) => source.name,
+            Self::BuiltIn(source) => &source.file.name,
             Self::Own(source) => &source.name,
         }
     }
@@ -52,6 +53,14 @@ impl Source<'_> {
         match self {
             Self::BuiltIn(source) => source.plan(&file, allow),
             Self::Own(source) => Ok((source.read(file)?, Accepted::new(allow, &[]))),
+        }
+    }
+
+    /// Plans what is `serving` again, with the filter's `earlier` settings from the store's note.
+    pub fn plan_earlier(&self, serving: &Protected, earlier: Value) -> Option<Protected> {
+        match self {
+            Self::BuiltIn(source) => source.plan_earlier(serving, earlier),
+            Self::Own(source) => source.plan_earlier(serving, earlier).ok(),
         }
     }
 

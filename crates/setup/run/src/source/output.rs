@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use envoy_yaml::File;
 use idempotency_check::check_filled_in;
 use idempotency_protect::Protected;
+use idempotency_protect::commands::plan_with_noted;
 use idempotency_records::store::Store;
+use serde_json::Value;
 
 use super::hangup::Hangup;
 use super::remake::Remake;
@@ -30,6 +32,17 @@ impl Output {
 
         check_filled_in(&output, &Vec::from_iter(&settings))?;
         Protected::read(output)
+    }
+
+    pub fn plan_earlier(&self, serving: &Protected, earlier: Value) -> Result<Protected, Error> {
+        let settings = File::read(&self.settings)?;
+        let planned = plan_with_noted(&settings, earlier, &serving.settings.config, self.module)?;
+
+        let name = self.name.clone();
+        self.read(File {
+            name,
+            ..planned.file
+        })
     }
 
     /// `served` has the filter's settings whose records may still exist, and `store` notes more.

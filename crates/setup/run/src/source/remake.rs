@@ -12,7 +12,7 @@ use idempotency_protect::folder::files::Files;
 use idempotency_protect::folder::{LastOutput, Lock, systemd};
 use idempotency_protect::journal::Note;
 use idempotency_protect::notes::has_same_content;
-use idempotency_protect::{Next, Noted, Way, accepted, decide};
+use idempotency_protect::{Next, Way, accepted, decide};
 use idempotency_records::store::Store;
 use idempotency_settings::{ConfigFile, EnvoySection};
 
@@ -151,14 +151,12 @@ fn remake(
     }
 
     let mut history = inputs.history(&next, None);
-    history
-        .noted
-        .extend(with.served.iter().filter_map(|json| Noted::served(json)));
     // A store that doesn't answer refuses nothing.
     if let Some(store) = with.store.as_ref().filter(|_| next.is_enforcing()) {
         let noted = Note::of_own_envoy(store, settings.name.as_ref(), &next.settings);
-        history.noted.extend(noted.unwrap_or_default());
+        history.noted = noted.unwrap_or_default();
     }
+    history.add_served(&with.served);
 
     let verdict = decide(way, None, Next::Planned(&next), &history, &inputs.accepted);
     if verdict.is_refused() {

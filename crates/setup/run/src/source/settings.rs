@@ -9,13 +9,14 @@ use idempotency_protect::built_in::{Options, Rules};
 use idempotency_protect::journal::Service;
 use idempotency_protect::store::{Redis, acl};
 use idempotency_protect::{Accepted, Bootstrap, Protected, plan};
+use serde_json::Value;
 
 use crate::Error;
 use crate::watch::Watch;
 
 pub struct Settings<'a> {
-    /// That of the settings.
-    pub name: &'a str,
+    /// The settings, as they were at the start.
+    pub file: &'a File,
     pub service: Service,
     pub options: &'a Options,
     pub redis: Option<&'a Redis>,
@@ -53,6 +54,14 @@ impl Settings<'_> {
 
         let envoy = &self.envoy;
         Ok((plan(Bootstrap::BuiltIn { envoy, rules })?, accepted))
+    }
+
+    pub fn plan_earlier(&self, serving: &Protected, earlier: Value) -> Option<Protected> {
+        let rules = &serving.built_in.as_ref()?.rules;
+        let rules = rules.fall_back(earlier, self.file, self.options)?;
+
+        let envoy = &self.envoy;
+        plan(Bootstrap::BuiltIn { envoy, rules }).ok()
     }
 
     /// Fails if the user of Redis lacks a right that only `next` needs.

@@ -193,7 +193,9 @@ impl Writer {
 
         let describe = |effect: &Effect| {
             let advice = match (earlier.is_doubtful, was_checked && effect.needs_acceptance) {
-                (false, true) => "This warning ends when those records have expired",
+                (false, true) => {
+                    "That change was accepted. This warning ends when those records have expired"
+                }
                 (false, false) => {
                     "If this change is a slip, as after a checkout of older files, stop now and undo it; if it undoes a slip, go on"
                 }

@@ -39,8 +39,8 @@ struct Unattended {
 }
 
 /// What has become of a change, and what the user should know besides.
-struct Applied {
-    outcome: Outcome,
+pub(super) struct Applied {
+    pub outcome: Outcome,
     warnings: Vec<String>,
 }
 
@@ -52,6 +52,7 @@ impl Supervisor<'_> {
             narrator.check_conditions();
         }
         self.renew_certificate()?;
+        self.follow_late_note()?;
 
         if let Some(mut request) = self.control.as_ref().and_then(Control::take) {
             let result = self.apply(
@@ -117,18 +118,26 @@ impl Supervisor<'_> {
         }))
     }
 
-    /// Gives Envoy all of a change, or nothing, and reports the result.
     fn apply(
         &mut self,
         way: Way,
         content: Vec<u8>,
         allow: &[String],
     ) -> Result<Applied, Interruption> {
-        let (next, accepted) = match self.source.plan(content, allow) {
-            Ok(planned) => planned,
-            Err(error) => return Ok(self.turn_down(way, Outcome::Invalid(error.message))),
-        };
-        let verdict = self.judge(way, &next, &accepted)?;
+        match self.source.plan(content, allow) {
+            Ok((next, accepted)) => self.apply_planned(way, next, &accepted),
+            Err(error) => Ok(self.turn_down(way, Outcome::Invalid(error.message))),
+        }
+    }
+
+    /// Gives Envoy all of a change, or nothing, and reports the result.
+    pub(super) fn apply_planned(
+        &mut self,
+        way: Way,
+        next: Protected,
+        accepted: &Accepted,
+    ) -> Result<Applied, Interruption> {
+        let verdict = self.judge(way, &next, accepted)?;
         let warnings = Vec::from_iter(verdict.warnings.iter().map(|warning| warning.describe()));
 
         let outcome = match verdict.decision {
@@ -140,7 +149,7 @@ impl Supervisor<'_> {
                 .unwrap_or_else(|| Outcome::NeedsRestart(obstacle.to_string())),
             Decision::Swap(swap) => match self.validate(&next)? {
                 Some(outcome) => outcome,
-                None => self.swap_in(swap, &next, &accepted)?,
+                None => self.swap_in(swap, &next, accepted)?,
             },
         };
         if !matches!(outcome, Outcome::Applied | Outcome::Unchanged) {
@@ -181,13 +190,11 @@ impl Supervisor<'_> {
         accepted: &Accepted,
     ) -> Result<Verdict, Interruption> {
         self.replaced.retain(Replaced::has_records);
-        let served = self.replaced.iter().rev();
-
-        let mut history = History::default();
-        history
-            .noted
-            .extend(served.filter_map(|replaced| Noted::served(&replaced.json)));
-        history.noted.extend(self.read_note(next)?);
+        let mut history = History {
+            noted: self.read_note(next)?,
+            ..History::default()
+        };
+        history.add_served(self.replaced.iter().map(|replaced| &replaced.json));
 
         let obstacle = self.obstacle();
         let running = Running {
@@ -277,7 +284,13 @@ impl Supervisor<'_> {
             copy.keep_earlier_routes(next);
         }
         if matches!(result, Ok(Ok(()) | Err(Failure::Unknown(_))) | Err(_)) {
-            self.note(next, accepted.changes());
+            match &mut self.late_note {
+                Some(late) => {
+                    late.accepted.flags.extend_from_slice(&accepted.flags);
+                    late.changes.extend(accepted.changes());
+                }
+                None => self.note(next, accepted.changes()),
+            }
         }
 
         let Err(failure) = result? else {

@@ -68,11 +68,13 @@ impl DrainOptions {
             Ok(report) => send(Message::Unfinished(report)),
             Err(error) => {
                 let how = describe_stop_without_drain(is_refusing);
-                send(Message::Warning(format!(
-                    "Envoy can't be drained, so the stop {how}: {error}"
-                )));
+                let text = format!("Envoy can't be drained, so the stop {how}");
                 if is_refusing {
+                    // The error's advice is for a drain that would cut off payments.
+                    send(Message::Warning(text));
                     drain::wait_for_passed_requests(&self.admin, deadline);
+                } else {
+                    send(Message::Warning(format!("{text}: {error}")));
                 }
             }
         }

@@ -10,6 +10,7 @@ mod change;
 mod counters;
 mod drain;
 mod gate;
+mod late_note;
 mod modules;
 mod outcome;
 mod patience;
@@ -26,12 +27,13 @@ use envoy_admin::Admin;
 use envoy_admin::address::Address;
 use idempotency_check::Code;
 use idempotency_protect::control::Control;
-use idempotency_protect::{Obstacle, Protected};
+use idempotency_protect::{Accepted, Obstacle, Protected};
 
 pub use self::admin_place::AdminPlace;
 pub use self::certificate::{Certificate, RENEWALS};
 use self::change::Replaced;
 use self::gate::Gate;
+use self::late_note::LateNote;
 use self::modules::Modules;
 use self::patience::Hang;
 use self::private_copy::PrivateCopy;
@@ -51,6 +53,8 @@ pub struct Launch<'a> {
     pub protected: Protected,
     /// The changes that the user has accepted with it.
     pub accepted: Vec<Code>,
+    /// What `--allow` and the comments accept, if the store's note could not be read.
+    pub awaits_note: Option<Accepted>,
     /// Whether it takes the place of what the files say.
     pub is_earlier: bool,
     /// Says whether an earlier configuration can start if this one waits for too long.
@@ -122,6 +126,8 @@ struct Supervisor<'a> {
     probes: Option<Probes>,
     store_service: Option<StoreService>,
     keeper: Option<Keeper>,
+    /// `None` once the start has been compared with the store's note.
+    late_note: Option<LateNote>,
     /// `None` once it has passed.
     login: Option<LoginCheck>,
     narrator: Option<Narrator<'a>>,

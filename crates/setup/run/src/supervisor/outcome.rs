@@ -23,12 +23,13 @@ impl Supervisor<'_> {
         let flags = accepted::flags(verdict.refusals());
         let advice = match &self.source {
             Source::BuiltIn(source) => {
-                let file = shlex::try_quote(source.name).unwrap_or_default();
+                let file = shlex::try_quote(&source.file.name).unwrap_or_default();
                 format!("{undo} `idempotency protect {file} {flags}`")
             }
             // The output may be an older one than that of the settings.
             Source::Own(_) if way == Way::Hangup => {
-                "to apply your settings, run `idempotency protect`".to_owned()
+                "to apply your settings, run `idempotency protect`, which says what you must accept"
+                    .to_owned()
             }
             Source::Own(_) => format!("{undo} `idempotency protect {flags}`"),
         };

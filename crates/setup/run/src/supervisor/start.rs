@@ -111,7 +111,7 @@ impl<'a> Supervisor<'a> {
         let narrate = |subject| Narrator::new(subject, &mut envoy, launch.probes.clone(), reporter);
         let narrator = launch.narration.map(narrate);
 
-        let supervisor = Self {
+        let mut supervisor = Self {
             source,
             reporter,
             program,
@@ -135,14 +135,18 @@ impl<'a> Supervisor<'a> {
             probes: launch.probes,
             store_service: launch.store_service,
             keeper: launch.noting.map(Keeper::start),
+            late_note: None,
             login: launch.login,
             narrator,
             certificate: launch.certificate,
             operators: launch.operators,
         };
         supervisor.set_has_earlier_settings(launch.is_earlier);
-        // While Envoy starts, so that no record is older than the note.
-        supervisor.note(&supervisor.serving, launch.accepted);
+        match launch.awaits_note {
+            Some(accepted) => supervisor.await_note(accepted, launch.accepted),
+            // While Envoy starts, so that no record is older than the note.
+            None => supervisor.note(&supervisor.serving, launch.accepted),
+        }
         Ok(supervisor)
     }
 

@@ -162,6 +162,9 @@ impl Supervisor<'_> {
         }
         let _ = self.envoy.kill();
 
+        if has_written {
+            self.catch_up_on_note();
+        }
         if let Some(keeper) = self.keeper.take() {
             keeper.stop(has_written);
         }
