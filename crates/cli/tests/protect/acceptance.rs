@@ -266,6 +266,11 @@ async fn a_redis_that_may_evict_is_refused_until_it_is_accepted() {
         let redis = Redis::start_with(&arguments.split(' ').collect::<Vec<_>>()).await;
         let folder = on_redis(&redis);
 
+        if arguments.contains("INFO") {
+            // The acceptance of one hidden setting doesn't cover the other.
+            let refusal = folder.run("protect --allow store-eviction");
+            folder.accept(&refusal.expect(exit::FINDINGS, "[store-durability]"));
+        }
         let refusal = folder.assert_refused("protect", "store-eviction", "noeviction");
         folder.accept(&refusal);
         let ended = folder.run("protect").expect(0, "wrote protected.yaml");
@@ -326,13 +331,13 @@ fn asynchronous_standbys_are_refused_until_commits_wait_for_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn run_without_the_section_envoy_warns_of_a_replica_and_starts() {
+async fn run_without_the_section_envoy_warns_of_an_accepted_replica() {
     let redis = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
     let _replica = Redis::replica_of(redis.addr()).await;
     let service = FakeService::start().await;
 
     let store = format!("redis://{}", redis.addr());
-    let flags = ["--scope", "shared", "--store", &store];
+    let flags = ["--scope=shared", "--allow=store-replica", "--store", &store];
     let running = Running::start(&url(&service), &flags).await;
     running.wait_output("[store-replica]").await;
 

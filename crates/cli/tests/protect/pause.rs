@@ -126,7 +126,11 @@ fn a_cluster_has_no_pause_if_some_of_its_payments_could_escape_it() {
         (&to_both, "mode: \"off\"", &["shop"]),
         (&to_both, "execution: inline", &[]),
         (&to_bank, "execution: inline", &["shop"]),
-        (&to_bank, "execution: detached, mode: shadow", &["shop"]),
+        (
+            &to_bank,
+            "execution: detached, mode: shadow",
+            &["bank", "shop"],
+        ),
         (&by_header, "execution: inline", &[]),
         (&redirecting, "execution: inline", &[]),
     ] {

@@ -194,7 +194,17 @@ async fn a_store_service_that_still_serves_the_trial_database_keeps_the_rule_fro
         .expect(exit::FINDINGS, "restart `idempotency run` or `serve-store`");
     assert!(!refused.err.contains(&trial), "{refused:?}");
 
+    // Another address may be the same server, so the empty one needs the `rm` that the log gives.
     store_service.stop().await;
+    for entry in std::fs::read_dir(folder.0.path()).unwrap().flatten() {
+        if entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with(idempotency_sql_store::Marker::PREFIX)
+        {
+            std::fs::remove_file(entry.path()).unwrap();
+        }
+    }
     let mut store_service = folder.serve_store().await;
     folder.run("protect").expect(0, "wrote protected.yaml");
     let service = FakeService::start().await;

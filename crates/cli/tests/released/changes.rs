@@ -34,6 +34,12 @@ const CHANGES: &[Change] = &[
         facts: "another scope: ",
         reason: "`run` starts with the scope that was enforced last, because a start must not take a gateway down",
     },
+    Change {
+        releases: &["0.12.0"],
+        fixtures: &["defaults"],
+        facts: ".rules[].match.methods is ",
+        reason: "a rule without `methods` also covers a PUT or DELETE with a key, which ran twice",
+    },
 ];
 
 /// Asserts that [`CHANGES`] names exactly the facts that a fixture has `lost`.

@@ -59,8 +59,14 @@ impl LegacySetup {
     }
 
     async fn run(&self, build: Build, service: &FakeService) -> (Running, SocketAddr) {
+        // The service has another port than when the records were made.
+        let confirmation = if matches!(build, Build::Today) {
+            " --same-application"
+        } else {
+            ""
+        };
         let line = format!(
-            "run --upstream http://{} --listen 127.0.0.1:0 --store {}",
+            "run --upstream http://{} --listen 127.0.0.1:0 --store {}{confirmation}",
             service.addr(),
             self.store
         );

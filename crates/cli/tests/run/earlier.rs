@@ -49,8 +49,9 @@ impl Service {
     }
 
     fn command(&self) -> Command {
-        // A user with only the filter's rights can't see whether Redis evicts.
+        // A user with only the filter's rights can't see how Redis keeps records, and a cluster has replicas.
         let mut command = command(&["run", "--json", "--allow", "store-eviction"]);
+        command.args(["--allow=store-durability", "--allow=store-replica"]);
         self.prepare(&mut command);
         command
     }

@@ -199,6 +199,7 @@ async fn one_node_of_a_cluster_is_enough() {
             "--redis",
             &address,
             "--console",
+            "--allow=store-replica",
         ],
     )
     .await;
@@ -329,6 +330,7 @@ async fn the_start_lines_say_how_redis_can_lose_records() {
                 "--json",
                 "--allow=store-eviction",
                 "--allow=store-persistence",
+                "--allow=store-durability",
             ],
         )
         .await;

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use testkit::cli::{Running, command, run_in, url};
+use testkit::cli::{Cli, Running, command, run_in, url};
 use testkit::envoy::binary;
 use testkit::process::STATE_HOME;
 use testkit::scratch::Scratch;
@@ -75,7 +75,10 @@ impl Gateway {
             "init --upstream {} {BY_ACCOUNT} {options}",
             url(&self.service)
         );
-        run_in(self.folder.path(), &Vec::from_iter(line.split_whitespace()))
+        Cli::new(&Vec::from_iter(line.split_whitespace()))
+            .current_dir(self.folder.path())
+            .env(STATE_HOME, self.folder.path().join("state"))
+            .run()
     }
 }
 

@@ -199,12 +199,10 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     let group = envoy.file_name().unwrap().to_str().unwrap();
     let group: i32 = group.parse().unwrap();
 
-    // `mute` hides the admin socket, so that the command gets no answer from Envoy. Stopping Envoy
-    // would do that too, but each poll would then take two real seconds.
-    let socket = running.folder().unwrap().join("admin.sock");
-    let hidden = socket.with_extension("hidden");
-    let mute = || fs::rename(&socket, &hidden).unwrap();
-    let unmute = || fs::rename(&hidden, &socket).unwrap();
+    let signal =
+        |name: &str| testkit::process::run(Command::new("kill").args([name, &group.to_string()]));
+    let mute = || signal("-STOP");
+    let unmute = || signal("-CONT");
 
     // Envoy doesn't answer, but a process of its group works. So the change, which extends the rule
     // to `/refund`, waits for a day.

@@ -72,6 +72,7 @@ impl MonitoredProxy {
         let folder = Scratch::with_files(&[("settings.json", &settings.to_string())]);
         let flags = [
             "--config=settings.json",
+            "--same-application",
             "--admin-listen=127.0.0.1:0",
             "--json",
         ];

@@ -319,10 +319,17 @@ impl Routes {
         }
     }
 
+    fn describe_methods(&self) -> String {
+        match &self.methods[..] {
+            [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+            one => one.concat(),
+        }
+    }
+
     /// Words the message about a route that is split; `None` if the plan has no faults.
     fn describe_split(&self, plan: &Plan) -> Option<String> {
         let first_fault = plan.faults.first()?;
-        let methods = self.methods.join(" and ");
+        let methods = self.describe_methods();
         let losses = plan.losses();
 
         let keyless = match &self.keyed {
@@ -368,7 +375,7 @@ impl Routes {
             "the route's {} requests that no rule covers are no longer retried, because {}\n  -> remove that cause. \
              Alternatively, give each path that needs retries its own route before this route, and then ignore this \
              warning. {COPY_THE_ROUTE}",
-            self.methods.join(" and "),
+            self.describe_methods(),
             plan.uncovered_loss?.reason()
         );
 
@@ -392,12 +399,12 @@ impl Routes {
             requests.push("detached requests".to_owned());
         }
         if inline_prefixes.contains("") {
-            requests.push(format!("{} requests", self.methods.join(" and ")));
+            requests.push(format!("{} requests", self.describe_methods()));
         } else if !inline_prefixes.is_empty() {
             let prefixes = Vec::from_iter(inline_prefixes.iter().map(String::as_str)).join(" or ");
             requests.push(format!(
                 "{} requests whose path begins with {prefixes}",
-                self.methods.join(" and ")
+                self.describe_methods()
             ));
         }
         if requests.is_empty() {

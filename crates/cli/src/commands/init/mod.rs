@@ -185,8 +185,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let file = parse(&name, &yaml)?;
     let config = load(&file, output)?;
     let report = StoreReport::ask(&file, &config);
+    let upstream = args.proxy.upstream.as_deref();
     args.namespace
-        .check(report.shared_store.map_err(Failure::from), output)?;
+        .check(report.shared_store.map_err(Failure::from), upstream, output)?;
     acceptance::check(&file, &config, report.risks?)?;
     output.warn_of(idempotency_check::rule_warnings(&config));
 
@@ -492,16 +493,11 @@ impl Args {
 
     fn next_command(&self, name: &str) -> String {
         let quoted = shlex::try_quote(name).unwrap_or(name.into());
-        let confirmed = if self.namespace.same_application {
-            " --same-application"
-        } else {
-            ""
-        };
         match &self.proxy.upstream {
             None if self.envoy.is_some() && name == NAME => "idempotency protect".to_owned(),
             None if self.envoy.is_some() => format!("idempotency protect {quoted}"),
-            Some(_) if name == NAME => format!("idempotency run{confirmed}"),
-            Some(_) => format!("idempotency run --config {quoted}{confirmed}"),
+            Some(_) if name == NAME => "idempotency run".to_owned(),
+            Some(_) => format!("idempotency run --config {quoted}"),
             None => format!(
                 "idempotency run --upstream http://127.0.0.1:8080 --store records.db --config {quoted}"
             ),

@@ -3,7 +3,9 @@
 //! `init` never invents a namespace: a second host of the same application would get another one,
 //! and run each retry again.
 
+use envoy_templates::address::Address;
 use idempotency_records::store::Store;
+use idempotency_run::built_in::{Fact, KnownStore};
 
 use crate::exit::Failure;
 use crate::output::Output;
@@ -22,7 +24,7 @@ pub struct NamespaceArgs {
     /// Confirm that whoever already uses this namespace in the store is the same application, such
     /// as another of its hosts.
     #[arg(long, help_heading = "Records")]
-    pub same_application: bool,
+    same_application: bool,
 }
 
 impl NamespaceArgs {
@@ -31,9 +33,16 @@ impl NamespaceArgs {
     pub fn check(
         &self,
         shared_store: Result<Option<Store>, Failure>,
+        upstream: Option<&str>,
         output: &Output,
     ) -> Result<(), Failure> {
         if self.same_application {
+            // `run` would ask again.
+            if let Ok(Some(store)) = &shared_store
+                && let Some(Ok(upstream)) = upstream.map(Address::parse_upstream)
+            {
+                KnownStore::new(store, &upstream).remember(Fact::SameApplication);
+            }
             return Ok(());
         }
 

@@ -162,10 +162,11 @@ fn setting_schema(setting: &Setting) -> Value {
     }
     extend(&mut value, json!({ "description": description }));
 
-    // An editor inserts the default, and this list releases a slow 503 once it is written.
+    // An editor inserts the default. Once written, the first of these lists releases a slow 503, and the
+    // second leaves out a PUT with a key.
     if let Some(default) = setting
         .default
-        .filter(|_| setting.name != "release_statuses")
+        .filter(|_| !["release_statuses", "methods"].contains(&setting.name))
         .and_then(|text| serde_json::from_str::<Value>(text).ok())
     {
         extend(&mut value, json!({ "default": default }));

@@ -314,7 +314,8 @@ async fn a_browser_can_retry_once_the_users_bootstrap_allows_the_old_header() {
     // The key moves into the body, so `--into` no longer adds its header to CORS.
     deployment.rules += "  key: { from: [{ body: /id }] }\n";
     let advice = "add idempotency-key to allow_headers in your own file";
-    let new = deployment.deploy("--allow changed-key", advice).await;
+    let allow = "--allow changed-key --allow changed-coverage";
+    let new = deployment.deploy(allow, advice).await;
     assert!(!browsers_may_send_the_key(&new).await);
 
     let policies = &mut first_host(&mut deployment.source, 0)["typed_per_filter_config"];

@@ -105,7 +105,7 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
         let ended = insert(rules, &shop, &[]).expect(0, "");
 
         let parts = [
-            "the route is split in two, so that its PATCH and POST".to_owned(),
+            "the route is split in two, so that its DELETE, PATCH, POST and PUT".to_owned(),
             format!("these retries, because {reason}"),
             format!("(compare line {line} of envoy.yaml)"),
         ];

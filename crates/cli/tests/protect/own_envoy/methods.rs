@@ -51,7 +51,7 @@ async fn only_a_request_with_the_keys_header_is_covered() {
         assert_eq!(found, (status, runs), "{method} {path}");
     }
 
-    let explain = "explain protected.yaml PUT http://shop.test/payments/1";
+    let explain = "explain protected.yaml -X PUT --path /payments/1";
     shop.folder
         .run(explain)
         .expect(1, "only with the header idempotency-key");

@@ -301,24 +301,17 @@ async fn a_change_that_needs_a_restart_applies_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_an_admin_interface_each_change_needs_a_restart() {
+async fn a_change_goes_live_although_the_file_has_no_admin_interface() {
     let shop = Shop::embedded().await;
     let admin = format!("  admin: {}\n", shop.admin.addr());
     shop.folder.edit(SETTINGS, &admin, "");
     shop.protect();
-    let _run = shop.spawn(shop.command(&[]));
-    poll_until(START_PATIENCE, "Envoy serves", async || {
-        let catalog = Request::get("/catalog");
-        send_once(shop.ingress.addr(), Protocol::Http1, &catalog)
-            .await
-            .ok()
-    })
-    .await;
+    let _run = shop.start(&[]).await;
 
     shop.add_rule_for_refunds();
-    shop.folder.run("protect").expect(0, NOT_LIVE);
+    shop.folder.run("protect").expect(0, "the change is live");
 
-    assert_eq!(shop.runs_of_retried("/refunds").await, 2);
+    assert_eq!(shop.runs_of_retried("/refunds").await, 1);
     assert_eq!(shop.runs_of_retried("/payments").await, 1);
 }
 

@@ -22,6 +22,8 @@ pub struct First<'a> {
     pub files: &'a Files<'a>,
     pub service: &'a Service,
     pub accepted: &'a Accepted,
+    /// Whether an earlier start has passed with this store, which may have no note of that.
+    pub has_started: bool,
 }
 
 pub struct Start {
@@ -85,7 +87,7 @@ impl First<'_> {
 
         let noted = note.map(|note| note.noted(self.service, &protected.settings));
         let history = History {
-            is_new_store: noted.as_ref().is_some_and(Vec::is_empty),
+            is_new_store: !self.has_started && noted.as_ref().is_some_and(Vec::is_empty),
             noted: noted.unwrap_or_default(),
             ..History::default()
         };

@@ -1,4 +1,5 @@
-//! Tells a restart during an outage, which goes on, from a first start with a wrong address, which fails.
+//! What this machine remembers of an upstream with a store. The store's own note can't say it during an
+//! outage, or once its records have expired.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -10,29 +11,53 @@ use idempotency_records::store::{Login, Store};
 
 use crate::state::state_folder;
 
-pub const OUTAGE: &str = "the store doesn't answer, so covered requests get 503 until it is back";
+/// Each is an empty file.
+#[derive(Clone, Copy)]
+pub enum Fact {
+    /// A start has passed its checks, so the store is set up.
+    Started,
+    /// Envoy can start while this store is down, which it can't without the slots of a cluster.
+    SingleServer,
+    /// The user has confirmed that the other upstreams in the store are the same application.
+    SameApplication,
+}
 
-/// An empty file, which says that an upstream has passed the checks of a start with a store.
-pub struct KnownStore(Option<PathBuf>);
+pub struct KnownStore<'a> {
+    store: &'a Store,
+    digest: String,
+}
 
-impl KnownStore {
-    pub fn new(store: &Store, upstream: &Address) -> Self {
+impl<'a> KnownStore<'a> {
+    pub fn new(store: &'a Store, upstream: &Address) -> Self {
         let digest = digest(format!("{} {upstream}", store.name()).as_bytes());
-        Self(state_folder().map(|folder| folder.join(format!("started-{digest:.16}"))))
+        Self { store, digest }
     }
 
-    /// Whether a start that can't use this `store` may go on.
-    pub fn has_outage(&self, store: &Store) -> bool {
-        self.0.as_ref().is_some_and(|file| file.exists()) && store.try_login() == Login::Unknown
+    pub fn has(&self, fact: Fact) -> bool {
+        self.file(fact).is_some_and(|file| file.exists())
     }
 
-    /// If that fails, the next start needs the store.
-    pub fn remember(&self) {
-        if let Some(file) = &self.0
+    /// Whether a start that can't use the store may go on. At a first start, the address may be wrong.
+    pub fn has_outage(&self) -> bool {
+        self.has(Fact::SingleServer) && self.store.try_login() == Login::Unknown
+    }
+
+    /// If that fails, the next start is like a first one.
+    pub fn remember(&self, fact: Fact) {
+        if let Some(file) = self.file(fact)
             && let Some(folder) = file.parent()
         {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-            let _ = created.and_then(|()| fs::write(file, ""));
+            let _ = created.and_then(|()| fs::write(&file, ""));
         }
+    }
+
+    fn file(&self, fact: Fact) -> Option<PathBuf> {
+        let extension = match fact {
+            Fact::Started => "started",
+            Fact::SingleServer => "single",
+            Fact::SameApplication => "same-application",
+        };
+        Some(state_folder()?.join(format!("stores/{:.16}.{extension}", self.digest)))
     }
 }

@@ -31,7 +31,7 @@ use self::default_file::DefaultFile;
 pub use self::default_file::default_file_of_port;
 use self::files::Files;
 use self::first::First;
-use self::known_store::{KnownStore, OUTAGE};
+pub use self::known_store::{Fact, KnownStore};
 use crate::database::{Database, store_marker};
 use crate::event::Reporter;
 use crate::narrator::Subject;
@@ -47,6 +47,7 @@ use crate::supervisor::{AdminPlace, Attempt, Certificate, Launch, StopOptions, s
 use crate::watch::Watch;
 use crate::{Error, envoy_binary};
 
+const OUTAGE: &str = "the store doesn't answer, so covered requests get 503 until it is back";
 /// How long the console, the settler and the note wait for a database.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -75,7 +76,7 @@ pub fn run(
         let known = KnownStore::new(&records, &options.proxy.upstream);
 
         let connected = redis.insert(match Redis::connect(store.login()?) {
-            Err(_) if known.has_outage(&records) => {
+            Err(_) if known.has_outage() => {
                 has_outage = true;
                 unasked
             }
@@ -104,15 +105,20 @@ pub fn run(
     let binary = envoy_binary::find_or_install(&|event| reporter.event(event))?;
 
     // After those checks, so that a start that fails them leaves no new file.
-    let known = records
-        .as_ref()
-        .map(|store| (KnownStore::new(store, &proxy.upstream), store));
+    // A file has no outage, and no other upstream.
+    let server = records.as_ref().filter(|store| {
+        !matches!(
+            store,
+            Store::Database {
+                location: Location::File(_),
+                ..
+            }
+        )
+    });
+    let known = server.map(|store| KnownStore::new(store, &proxy.upstream));
+    let knows = |fact| known.as_ref().is_some_and(|known| known.has(fact));
     let database = match open_database(options, choices, Purpose::Run) {
-        Err(_)
-            if known
-                .as_ref()
-                .is_some_and(|(known, store)| known.has_outage(store)) =>
-        {
+        Err(_) if known.as_ref().is_some_and(KnownStore::has_outage) => {
             has_outage = true;
             open_database(options, choices, Purpose::Service)?
         }
@@ -133,12 +139,16 @@ pub fn run(
     };
     if let Some((note, store)) = note.as_ref().zip(records.as_ref()) {
         if !choices.is_same_application
+            && !knows(Fact::SameApplication)
             && note.has_only_other_upstreams(&service, &rules.settings.config)
         {
             return Err(other_application(store));
         }
         // A database that is in use warns of its risks itself.
-        if redis.is_none() && note.noted(&service, &rules.settings).is_empty() {
+        if redis.is_none()
+            && !knows(Fact::Started)
+            && note.noted(&service, &rules.settings).is_empty()
+        {
             rules.risks.extend(risks(store, false).unwrap_or_default());
         }
     }
@@ -153,23 +163,24 @@ pub fn run(
         files: &files,
         service: &service,
         accepted: &accepted,
+        has_started: knows(Fact::Started),
     };
     let mut start = first.choose(rules, note.as_ref())?;
     let awaits_note = warning.is_some().then(|| accepted.clone());
     start.rules.warnings.extend(warning);
 
-    // Envoy can't start without the slots of a cluster, and a file has no outage.
-    if let Some((known, store)) = known
-        && !redis.is_some_and(|redis| redis.is_cluster)
-        && !matches!(
-            store,
-            Store::Database {
-                location: Location::File(_),
-                ..
-            }
-        )
-    {
-        known.remember();
+    if let Some(known) = known {
+        let facts = [
+            (Fact::Started, true),
+            (
+                Fact::SingleServer,
+                !redis.is_some_and(|redis| redis.is_cluster),
+            ),
+            (Fact::SameApplication, choices.is_same_application),
+        ];
+        for (fact, _) in facts.into_iter().filter(|(_, holds)| *holds) {
+            known.remember(fact);
+        }
     }
 
     let noting = records.map(|store| Noting {

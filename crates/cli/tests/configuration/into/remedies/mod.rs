@@ -27,8 +27,10 @@ const OF_MESHES: [Code; 11] = [
     Code::UnknownKind,
 ];
 
-/// The codes that only a running store or a start of `run` can cause.
-const OF_DEPLOYMENTS: [Code; 4] = [
+/// The codes that only a running store, a folder or a start of `run` can cause.
+const OF_DEPLOYMENTS: [Code; 6] = [
+    Code::OutputReadable,
+    Code::StoreDurability,
     Code::StoreEviction,
     Code::StorePersistence,
     Code::StoreReplica,

@@ -7,7 +7,7 @@ use testkit::{PATIENCE, START_PATIENCE};
 use tokio::net::TcpListener;
 
 use super::{
-    HARMLESS_SIGNALS, KINDS, assert_goes_on, begin, for_both, held_payment, new_shop,
+    HARMLESS_SIGNALS, KINDS, Kind, assert_goes_on, begin, for_both, held_payment, new_shop,
     wait_for_output,
 };
 
@@ -71,6 +71,13 @@ async fn a_starting_envoy_is_not_ready_and_a_stop_drains_it_once_it_is_live() {
             std::net::TcpStream::connect(shop.ingress.addr()).is_ok()
         })
         .await;
+        if matches!(kind, Kind::OwnEnvoy) {
+            // Its gate closes without the admin interface, so it takes none.
+            assert_eq!(shop.ask(&held_payment()).await.status, 503);
+            run.resume();
+            assert_eq!(run.exit_code().await, Some(0), "{}", run.output());
+            return assert_eq!(shop.service.executions_of("held"), 0);
+        }
         shop.pay("first").await;
         let pending = begin(&shop, &held_payment()).await;
         shop.service.wait_executions_of("held", 1, PATIENCE).await;
