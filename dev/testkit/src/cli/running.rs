@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use super::{Cli, command, run_in};
 use crate::envoy::binary;
+use crate::process::STATE_HOME;
 use crate::{
     Client, FakeService, H1, Operator, PATIENCE, Pending, Process, Protocol, Request, Response,
     START_PATIENCE, eventually, poll_until, send_once,
@@ -46,6 +47,21 @@ impl Running {
             |option: &&str| option.starts_with("--scope") || option.starts_with("--recipe");
         if !options.iter().any(names_caller) {
             init.push("--scope=header:x-account-id");
+        }
+
+        let state = folder.join(".state");
+        if options.contains(&"--same-application") {
+            // `init` leaves that confirmation for `run` in the state folder.
+            Cli::new(&init)
+                .current_dir(folder)
+                .env(STATE_HOME, &state)
+                .run()
+                .expect(0, "wrote");
+            let mut run = command(&["run", "--json"]);
+            run.current_dir(folder)
+                .env("ENVOY_PATH", binary())
+                .env(STATE_HOME, state);
+            return Self::from_command(run).await;
         }
 
         run_in(folder, &init).expect(0, "wrote");

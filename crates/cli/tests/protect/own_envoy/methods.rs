@@ -54,7 +54,7 @@ async fn only_a_request_with_the_keys_header_is_covered() {
     let explain = "explain protected.yaml -X PUT --path /payments/1";
     shop.folder
         .run(explain)
-        .expect(1, "only with the header idempotency-key");
+        .expect(0, "only with the header idempotency-key");
 
     // Going back to POST and PATCH lets the retries of those requests run again.
     shop.folder.edit(
