@@ -61,7 +61,7 @@ const CRATES: &[&str] = &[
 
 /// How many modules `crates/cli/src/commands/` has. The test of the subcommands would pass if it
 /// recognized none, so it compares this count. Change it when you add or remove a module.
-const SUBCOMMAND_MODULES: usize = 21;
+const SUBCOMMAND_MODULES: usize = 22;
 
 const ARCHITECTURE: &str = "docs/dev/architecture.md";
 

@@ -22,7 +22,7 @@ class Shadow(Cases):
         self.check_shadow_run(proxies, namespace)
 
         with self.older_connections("connections from shadow mode"), self.load("the change to enforcing", QUICK, also=FROM_SHADOW_MODE):
-            printed = self.run(self.shared_step("compare") + self.shared_step("enforce") + last_steps)
+            printed = self.run(self.shared_step("enforce") + last_steps)
         expect("WARNING" not in notes + printed, notes + printed)
         self.check_test_pods(printed)
         self.report("the guide", f"helm test passes at the first try; {len((notes + printed).splitlines())} lines of output")
@@ -30,8 +30,7 @@ class Shadow(Cases):
 
     def check_removal(self, restart):
         """`restart` is the guide's script that ends older connections."""
-        render = self.shared_step("compare").splitlines(keepends=True)[0]
-        self.run(render + self.shared_step("check-removal") + self.shared_step("disable") + restart)
+        self.run(self.shared_step("check-removal") + self.shared_step("disable") + restart)
         self.await_filter(is_there=False)
         self.check_uninstall()
 

@@ -26,8 +26,9 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use idempotency_run::Signals;
 
 use crate::commands::{
-    completions, console, drain, envoy_snippet, explain, forget, init, inspect, list, man, module,
-    protect, resolve, run, schema, serve_store, settle, shadow, validate, verify, wait_for_proxies,
+    chart_hook, completions, console, drain, envoy_snippet, explain, forget, init, inspect, list,
+    man, module, protect, resolve, run, schema, serve_store, settle, shadow, validate, verify,
+    wait_for_proxies,
 };
 use crate::output::{Color, Output};
 
@@ -82,6 +83,8 @@ enum Command {
     Man(man::Args),
     #[command(hide = true)]
     WaitForProxies(wait_for_proxies::Args),
+    #[command(hide = true)]
+    ChartHook(chart_hook::Args),
 }
 
 fn main() -> ExitCode {
@@ -120,6 +123,7 @@ fn main() -> ExitCode {
         Command::ServeStore(args) => serve_store::run(args, &output),
         Command::Completions(args) => completions::run(args, &output),
         Command::Man(args) => man::run(args, &output),
+        Command::ChartHook(args) => chart_hook::run(args, &output),
         Command::WaitForProxies(args) => wait_for_proxies::run(args, &output),
     };
 

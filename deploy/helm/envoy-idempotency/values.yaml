@@ -64,11 +64,11 @@ redis:
 # `body_from`. `rules` come before those of `paths`. It also sets `store.redis.format: compact`.
 # `store.redis` also applies to PostgreSQL, for which its `timeout` is 4s.
 filter: {}
-# true finishes a request whose client has left, and lets a retry wait for the response.
+# Required. true finishes a request whose client has left, and lets a retry wait for the response. With false, that retry gets 424.
 # Each may take 30s: `execute_timeout` and `wait_timeout` in `filter.defaults`. The request keeps its headers, including
 # x-forwarded-client-cert, and the rewrites, CORS policy and backend of its route.
 # On envoy-gateway, a change of this, `routeTable` or `envoyGateway.scheme` replaces the pods of the Gateway.
-detached: false
+detached:
 # With `detached` on a gateway: Envoy's names of the route tables that your clients reach, such as [ http.8080 ] on Istio, or
 # [ NAMESPACE/GATEWAY/LISTENER ] on Envoy Gateway. If one is wrong, the install lists the names. Requests of other tables run inline.
 # Keep the first entry first: moving it, or removing a table, ends that table's running executions with 424.
@@ -96,9 +96,11 @@ enabled: true
 # It also lists pods, Services, routes and traffic policies, and with `detached` Istio's extensions. Except for sidecars,
 # each install and upgrade lists routes in all namespaces.
 checkCluster: true
-# Runs `idempotency validate --strict` in a Job before each install and upgrade. With `checkCluster`, the Job of a first
-# install also refuses a store that can lose records, if it reaches that store from outside the mesh.
+# Runs a Job before each install, upgrade and rollback, which refuses invalid settings, and changes that let retries run again.
+# With `checkCluster`, it also refuses a new store that can lose records, if it reaches that store from outside the mesh.
 checkFilter: true
+# Accepts one such change. The Job's log has the value, which accepts no other change.
+allowChange: ""
 # The codes of the warnings that you have reviewed, for its `--allow`.
 # CODE@KIND/NAMESPACE/NAME accepts one for a single resource. For the code `config`, name the setting instead.
 allowWarnings: []
@@ -180,6 +182,9 @@ istio:
   tracing: false
   # Those of `detachedDirect` that speak gRPC, and so HTTP/2.
   grpcServices: []
+  # Services of this namespace that get a DestinationRule with an idle timeout of one second. List only those to which no other
+  # DestinationRule applies, in Istio's root namespace either, because Istio takes the traffic policy of only one.
+  closeIdleConnections: []
 
 envoyGateway:
   # The listeners that answer 503 to a covered request while the filter is missing. Without this, such a request runs unprotected.

@@ -1,5 +1,6 @@
 //! One module for each subcommand, with its `Args` and its `run`. None imports another.
 
+pub mod chart_hook;
 pub mod completions;
 pub mod console;
 pub mod drain;

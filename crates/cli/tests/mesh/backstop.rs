@@ -24,7 +24,7 @@ rules:
 - { name: calls, grpc: pass, match: { path: { prefix: /payments/calls } } }
 - { name: orders, match: { methods: [ PUT ], path: { exact: /orders } } }
 - { name: refunds, header: X-Refund, match: { path: { prefix: /refunds/ } } }
-- { name: captures, match: { hosts: [ "*.shop.example" ], path: { regex: "/v[0-9]+/capture" } } }
+- { name: captures, match: { hosts: [ "*.shop.example" ], path: { regex: "/v[0-9]{1, 3}/capture" } } }
 "#;
 
 /// For each rule, paths that it just covers and paths that it just misses.

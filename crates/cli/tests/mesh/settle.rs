@@ -137,7 +137,12 @@ fn the_pod_has_the_stores_configuration_volumes_and_hardening_but_not_its_token(
             "containers/0/env/0",
         ] {
             let pointer = format!("/spec/{field}");
-            assert_eq!(settle.pointer(&pointer), store.pointer(&pointer), "{field}");
+            // Only the store may create the table.
+            let mut of_store = store.pointer(&pointer).cloned();
+            if let Some(Value::Array(items)) = &mut of_store {
+                items.retain(|item| item["name"] != "table");
+            }
+            assert_eq!(settle.pointer(&pointer), of_store.as_ref(), "{field}");
         }
 
         assert_eq!(database_arguments(settle), database_arguments(store));

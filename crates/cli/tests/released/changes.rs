@@ -40,6 +40,12 @@ const CHANGES: &[Change] = &[
         facts: ".rules[].match.methods is ",
         reason: "a rule without `methods` also covers a PUT or DELETE with a key, which ran twice",
     },
+    Change {
+        releases: &["0.12.0"],
+        fixtures: &["chart"],
+        facts: ".detached is false",
+        reason: "with that default, each client that timed out was blocked, and another default could cut off payments",
+    },
 ];
 
 /// Asserts that [`CHANGES`] names exactly the facts that a fixture has `lost`.

@@ -18,6 +18,8 @@ pub struct Marker {
     address: String,
     /// Where the file may be, the preferred place first. `None` if no marker is wanted.
     places: Option<Vec<Place>>,
+    /// A file that someone else writes and removes. It holds the command that removes it.
+    mounted: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone)]
@@ -36,11 +38,20 @@ impl Marker {
         Self {
             address,
             places: Some(places),
+            mounted: None,
+        }
+    }
+
+    pub const fn mounted(address: String, file: PathBuf) -> Self {
+        Self {
+            address,
+            places: None,
+            mounted: Some(file),
         }
     }
 
     pub fn exists(&self) -> bool {
-        !self.files().is_empty()
+        self.mounted.as_ref().is_some_and(|file| file.exists()) || !self.files().is_empty()
     }
 
     /// Makes sure that the first place that can have the file has it. The error is a risk of the store, as a sentence about "it".
@@ -71,7 +82,7 @@ impl Marker {
     /// The error for a store that is gone. `remedy` says how to get the records back.
     pub(crate) fn loss(&self, what: &str, remedy: &str) -> Error {
         let mut places = self.places.iter().flatten();
-        let state = if places.any(|place| place.file.exists()) {
+        let state = if self.mounted.is_some() || places.any(|place| place.file.exists()) {
             "is gone"
         } else {
             "is missing, although these settings have had one at another address"
@@ -96,6 +107,11 @@ impl Marker {
 
     /// `remains` is what is left of the store.
     fn how_to_accept(&self, remains: Option<&Path>) -> String {
+        if let Some(file) = &self.mounted {
+            let command = fs::read_to_string(file).unwrap_or_default();
+            return format!("To accept the loss instead, run `{}`", command.trim());
+        }
+
         let markers = self.files();
         let files = remains
             .into_iter()

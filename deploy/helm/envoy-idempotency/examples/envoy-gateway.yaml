@@ -8,8 +8,8 @@ scope: [ { header: x-account-id } ]
 allowWarnings: [ scope-forgeable ]
 # The first listener of each port, as NAMESPACE/GATEWAY/LISTENER.
 envoyGateway: { backstop: [ default/eg/http ] }
+detached: false    # with true, the retry of a client that has left gets the response
 redis:
   url: rediss://redis.example.com:6379
   passwordSecret: { name: redis }
-store:
-  tokenSecret: { name: idempotency-store }
+store: { tokenSecret: { name: idempotency-store } }

@@ -1,6 +1,6 @@
 {{/*
-Compares the values with the cluster. A fault either fails at once, or is a finding: a first install refuses that, and an upgrade
-names it in its notes, so that a route which was added since blocks no upgrade. The templates share a `scan`, a dict of:
+Compares the values with the cluster. A fault either fails at once, or is a finding: an install refuses that, and so does an upgrade that
+begins to enforce. Any other names it in its notes, so that a route which was added since blocks no upgrade. The templates share a `scan`, a dict of:
   root, lists     the root, and the linter's lists in files/checks.json
   rules, gap      the enforced rules, and why no route has the retry guard, if so
   gateway         the Gateway of the Gateway API
@@ -34,10 +34,10 @@ names it in its notes, so that a route which was added since blocks no upgrade. 
     {{- end }}
     {{- include "idempotency.checkSecrets" . }}
   {{- end }}
-  {{- if and .Release.IsInstall $scan.findings }}
+  {{- if and $scan.findings (include "idempotency.begins" .) }}
     {{- fail (printf "these routes can run a request twice, or lose its result. Change them, or add what is in brackets to `allowWarnings`:\n- %s" (join "\n- " $scan.findings)) }}
   {{- end }}
-  {{- if and .Release.IsInstall $scan.warnings }}
+  {{- if and $scan.warnings (include "idempotency.begins" .) }}
     {{- fail (printf "the checks can't tell whether these are safe:\n- %s\nOnce you have made sure, add what is in brackets to `allowWarnings`" (join "\n- " $scan.warnings)) }}
   {{- end }}
   {{- include "idempotency.checkAcceptance" . }}

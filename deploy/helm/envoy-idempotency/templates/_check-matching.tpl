@@ -5,7 +5,7 @@
 {{- $rules := list }}
 {{- range include "idempotency.coverageRules" . | fromJsonArray }}
   {{- if not (has .mode (list "off" "shadow")) }}
-    {{- $rules = append $rules (merge (include "idempotency.pathMatch" .path | fromJson) (pick . "hosts" "methods" "trustsRetries")) }}
+    {{- $rules = append $rules (merge (include "idempotency.pathMatch" .path | fromJson) (pick . "hosts" "trustsRetries") (dict "methods" (concat .methods .keyedMethods))) }}
   {{- end }}
 {{- end }}
 {{- toJson $rules }}

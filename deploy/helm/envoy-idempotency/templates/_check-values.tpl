@@ -72,7 +72,9 @@
 {{- define "idempotency.checkDetached" -}}
 {{- $values := .Values }}
 {{- $needsTable := and $values.detached (hasSuffix "-gateway" $values.target) }}
-{{- if and $values.detached $values.detachedDirect }}
+{{- if kindIs "invalid" $values.detached }}
+  {{- fail "set `detached`. With true, a request runs to its end although its client has left, and the retry gets the response. With false, that request is cut off, and its retries get 424. Choose true for a new release. For one that has not had the value, false changes nothing, whereas true can cut off slow requests, and skips the plugins behind the filter" }}
+{{- else if and $values.detached $values.detachedDirect }}
   {{- fail "remove `detachedDirect`: `detached` replaces it" }}
 {{- else if and $needsTable (not (include "idempotency.routeTables" . | fromJsonArray)) }}
   {{- $example := ternary "http.8080" (printf "%s/%s/http" (include "idempotency.gatewayNamespace" .) $values.gateway) (eq $values.target "istio-gateway") }}
@@ -162,7 +164,7 @@
   {{- fail "by default Istio sends a gRPC call again after UNAVAILABLE or CANCELLED, though it may have run: give its routes `retries: { attempts: 2, retryOn: \"connect-failure,refused-stream\" }`, and set `istio.hasSafeRetries` to true" }}
 {{- end }}
 {{- if and (eq $values.target "envoy-gateway") (contains "detached" $executions) (not $values.envoyGateway.lua) }}
-  {{- fail "set `envoyGateway.lua`, or give the gRPC rules `execution: inline`: without Lua, a detached call can't get its response. If no other rule is detached, remove `detached` and `routeTable` instead" }}
+  {{- fail "set `envoyGateway.lua`, or give the gRPC rules `execution: inline`: without Lua, a detached call can't get its response. If no other rule is detached, set `detached` to false and remove `routeTable` instead" }}
 {{- end }}
 {{- range $values.istio.grpcServices }}
   {{- if not (has . $values.detachedDirect) }}

@@ -13,7 +13,10 @@
 {{- toJson $rules }}
 {{- end }}
 
-{{/* What each rule covers, as JSON. A malformed one is left to `validate`, which says what is wrong with it. */}}
+{{/*
+What each rule covers, as JSON. A malformed one is left to `validate`, which says what is wrong with it. The backstop leaves out the
+`keyedMethods`, because an upgrade keeps the module of 0.12.0 at first, which doesn't cover them.
+*/}}
 {{- define "idempotency.coverageRules" -}}
 {{- $rules := list }}
 {{- range include "idempotency.rules" . | fromJsonArray }}
@@ -23,6 +26,7 @@
       "name" (toString .name)
       "mode" .mode
       "methods" (.match.methods | default (list "POST" "PATCH") | join " " | upper | splitList " ")
+      "keyedMethods" (ternary (list "PUT" "DELETE") list (empty .match.methods))
       "hosts" (.match.hosts | default list | toStrings)
       "path" (include "idempotency.unescapedPath" (.match.path | default dict) | fromJson)
       "trustsRetries" .trust_route_retries
@@ -37,6 +41,10 @@
 
 {{/* Takes a dict with a path or a regex. The same as JSON, with the path decoded as by the filter, which also decodes what results. */}}
 {{- define "idempotency.unescapedPath" -}}
+{{- with .regex }}
+  {{- /* The filter takes spaces in a counted repetition, where RE2 would read text. */}}
+  {{- $_ := set $ "regex" (regexReplaceAll `(\\.)|([{])\s*([0-9]+)\s*(,?)\s*([0-9]*)\s*([}])` . "${1}${2}${3}${4}${5}${6}") }}
+{{- end }}
 {{- $path := toJson . }}
 {{- range omit . "regex" | toJson | splitList "%" | rest }}
   {{- with regexFind "(?i)%(2[124-9a-e]|[37][0-9a-e]|[46][0-9a-f]|5[0-9abd-f])" $path }}
@@ -71,7 +79,7 @@
 {{- $groups := list }}
 {{- $previous := dict }}
 {{- range include "idempotency.coverageRules" . | fromJsonArray }}
-  {{- $settings := omit . "name" "path" "trustsRetries" }}
+  {{- $settings := omit . "name" "path" "trustsRetries" "keyedMethods" }}
   {{- if not (deepEqual $settings $previous) }}
     {{- $groups = append $groups (merge (dict "names" list "paths" list) $settings) }}
   {{- end }}

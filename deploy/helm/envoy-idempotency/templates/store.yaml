@@ -18,6 +18,9 @@ spec:
   template:
     metadata:
       labels: {{- include "idempotency.storePodLabels" . | nindent 8 }}
+        {{- if $postgres.url }}
+        envoy-idempotency/database: {{ include "idempotency.databaseId" . | quote }}
+        {{- end }}
       annotations: {{- include "idempotency.recordsAnnotations" (list . "store") | nindent 8 }}
     spec:
       {{- include "idempotency.pod" . | nindent 6 }}
@@ -60,6 +63,9 @@ spec:
         {{- with $postgres.sizeLimit }}
         - --store-limit={{ . }}
         {{- end }}
+        {{- if $postgres.url }}
+        - --marker=/etc/table/marker
+        {{- end }}
         env:
         {{- include "idempotency.databaseVariables" . | trim | nindent 8 }}
         {{- with $store.tokenSecret.name }}
@@ -82,7 +88,13 @@ spec:
         # For the record commands, by `kubectl exec`.
         workingDir: /etc/idempotency
         volumeMounts: {{- include "idempotency.recordsMounts" . | trim | nindent 8 }}
+        {{- if $postgres.url }}
+        - { name: table, mountPath: /etc/table, readOnly: true }
+        {{- end }}
       volumes: {{- include "idempotency.recordsVolumes" . | trim | nindent 6 }}
+      {{- if $postgres.url }}
+      - { name: table, configMap: { name: {{ .Release.Name }}-{{ include "idempotency.tableMarker" . }}, optional: true } }
+      {{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,13 +1,11 @@
-{{- /* Only with a cluster is an install a first one: Argo CD renders each upgrade as an install, and runs the hook. */}}
-{{- $checksStore := and .Release.IsInstall .Values.checkCluster (include "idempotency.hasCluster" .) }}
-{{- if and .Values.checkFilter (or .Values.enabled $checksStore) }}
+{{- /* Only the cluster tells whether a store is new to the release: Argo CD renders each upgrade as an install. */}}
+{{- $isNewStore := ne (include "idempotency.running" . | fromJson | dig "database" "") (include "idempotency.database" .) }}
+{{- $checksStore := and $isNewStore .Values.checkCluster (include "idempotency.hasCluster" .) }}
+{{- if .Values.checkFilter }}
 # A control plane accepts any plugin configuration. Only Envoy would find a mistake, with requests waiting.
 apiVersion: batch/v1
 kind: Job
-metadata:
-  name: {{ .Release.Name }}-validate
-  namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "idempotency.labels" . | nindent 4 }}
+metadata: {{- include "idempotency.metadata" (list . "validate") | nindent 2 }}
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -20,6 +18,7 @@ spec:
         sidecar.istio.io/inject: "false"
       annotations:
         envoy-idempotency/filter: {{ include "idempotency.filter" . | quote }}
+        {{- include "idempotency.compareAnnotation" . | nindent 8 }}
     spec:
       {{- include "idempotency.pod" . | nindent 6 }}
       restartPolicy: Never
@@ -70,6 +69,7 @@ spec:
         volumeMounts: {{- . | nindent 8 }}
         {{- end }}
       {{- end }}
+      - {{ include "idempotency.compareContainer" . | indent 8 | trim }}
       volumes:
       {{- with and $checksStore (include "idempotency.databaseVolumes" . | trim) }}
       {{- . | nindent 6 }}
@@ -79,4 +79,29 @@ spec:
           items:
           - path: filter.json
             fieldRef: { fieldPath: "metadata.annotations['envoy-idempotency/filter']" }
+      - {{ include "idempotency.compareVolume" . | indent 8 | trim }}
+---
+# A rollback runs the hooks of its target, so this judges a return to this revision.
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "idempotency.metadata" (list . "rollback") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels:
+        sidecar.istio.io/inject: "false"
+      annotations: {{- include "idempotency.compareAnnotation" . | nindent 8 }}
+    spec:
+      {{- include "idempotency.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+      - {{ include "idempotency.compareContainer" . | indent 8 | trim }}
+        - --rollback
+      volumes:
+      - {{ include "idempotency.compareVolume" . | indent 8 | trim }}
 {{- end }}

@@ -29,10 +29,24 @@ spec:
     args: [ verify, "--curl=@(nothing was tested: {{ ternary "set verify.secret to a Secret with your request" "set enabled to true" .Values.enabled }})" ]
     {{- else }}
     args: {{ concat (list "verify" "--yes" "--curl=@curl") $verify.args | toJson }}
+    envFrom: [ { configMapRef: { name: {{ .Release.Name }}-no-test, optional: true } } ]
     workingDir: /etc/idempotency
     volumeMounts:
     - { name: request, mountPath: /etc/idempotency, readOnly: true }
   volumes:
   # Optional, so that the test fails at once if the Secret is missing.
   - { name: request, secret: { secretName: {{ quote $verify.secret }}, optional: true } }
+---
+# Helm never keeps this. It exists only after `helm template | kubectl apply`, which also creates the pod, but later.
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "idempotency.metadata" (list . "no-test") | nindent 2 }}
+  annotations:
+    helm.sh/hook: post-rollback
+    helm.sh/hook-weight: "4"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+data:
+  IDEMPOTENCY_VERIFY_REFUSAL: >-
+    nothing was tested, because the chart's hooks were applied without Helm. If Helm manages the release now, delete the
+    ConfigMap {{ .Release.Name }}-no-test
     {{- end }}

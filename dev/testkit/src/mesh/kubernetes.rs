@@ -15,7 +15,7 @@ const MODELLED: &str = "Service Secret WasmPlugin TrafficExtension EnvoyFilter V
     AuthorizationPolicy PeerAuthentication Gateway HTTPRoute GRPCRoute EnvoyProxy EnvoyExtensionPolicy \
     ClientTrafficPolicy EnvoyPatchPolicy";
 /// The kinds that give an Envoy no configuration.
-const PASSIVE: &str = "Deployment Job ServiceAccount PodDisruptionBudget NetworkPolicy";
+const PASSIVE: &str = "ConfigMap Deployment Job ServiceAccount PodDisruptionBudget NetworkPolicy";
 
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {

@@ -1,4 +1,4 @@
-//! `serve-store --check`: whether the store can lose records, for the chart's first install.
+//! `serve-store --check`: whether the store can lose records, before the chart first uses it.
 
 use idempotency_check::{Code, Finding};
 use idempotency_protect::Accepted;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use envoy_yaml::File;
 use idempotency_protect::folder::LastOutput;
 use idempotency_run::raise_open_file_limit;
-use idempotency_run::store::{Flags, Target, open};
+use idempotency_run::store::{Flags, Target, Witness, open};
 use idempotency_settings::{ConfigFile, StoreArgs, parse_duration};
 use idempotency_store_service::{Settings, block_on, serve};
 use serde_json::json;
@@ -69,12 +69,15 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     max_connection_age: Duration,
     /// Serve nothing, and exit with 1 if the store of --store or --redis can lose records. A store
-    /// that can't be asked passes. The Helm chart runs this before a first install.
+    /// that can't be asked passes. The Helm chart runs this before it first uses a store.
     #[arg(long, conflicts_with = "config")]
     check: bool,
     /// With --check, accept the finding with this code. May be repeated.
     #[arg(long, value_name = "CODE", requires = "check")]
     allow: Vec<String>,
+    /// Create no table while this file exists. Internal to the Helm chart.
+    #[arg(long, value_name = "FILE", hide = true)]
+    marker: Option<PathBuf>,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -95,11 +98,9 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
     service_log::start();
     raise_open_file_limit();
-    let (store, database) = open(
-        &target.settings.store,
-        args.min_replicas,
-        target.source.as_deref(),
-    )?;
+    let witness = args.marker.as_deref().map(Witness::Mounted);
+    let witness = witness.or(target.source.as_deref().map(Witness::Settings));
+    let (store, database) = open(&target.settings.store, args.min_replicas, witness)?;
 
     let cannot_start = |error: io::Error| Failure::usage(format!("can't start: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread()

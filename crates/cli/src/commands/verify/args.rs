@@ -120,6 +120,9 @@ pub struct Args {
     /// Don't ask for confirmation.
     #[arg(short, long)]
     pub yes: bool,
+    /// The chart's test pod gets this if something else than `helm test` has created it.
+    #[arg(long, env = "IDEMPOTENCY_VERIFY_REFUSAL", hide = true)]
+    pub refusal: Option<String>,
 }
 
 impl Args {

@@ -18,6 +18,10 @@ use crate::output::Output;
 use crate::progress;
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    if let Some(refusal) = &args.refusal {
+        return Err(Failure::usage(refusal));
+    }
+
     let loaded = find_config(args, output)?
         .as_ref()
         .map(load_rules)

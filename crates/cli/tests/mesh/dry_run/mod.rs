@@ -9,6 +9,8 @@ mod backstop;
 mod cluster_checks;
 mod detached;
 pub mod helm;
+mod hooks;
+mod kubelet;
 mod manual;
 mod packaged;
 mod prefix;

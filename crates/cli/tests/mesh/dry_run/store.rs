@@ -23,7 +23,7 @@ async fn a_first_install_refuses_a_store_that_can_lose_records() {
     commits_must_wait_for_a_standby(&server);
     a_store_that_is_not_up_passes(&server);
     the_pod_has_the_certificates_of_the_store(&server);
-    no_upgrade_asks_the_store(&server);
+    no_upgrade_asks_a_store_that_it_has(&server);
 }
 
 /// The guides install without the filter.
@@ -99,7 +99,8 @@ fn the_pod_has_the_certificates_of_the_store(server: &ApiServer) {
     assert_eq!(mounts[0]["mountPath"], "/etc/redis/ca");
 }
 
-fn no_upgrade_asks_the_store(server: &ApiServer) {
+fn no_upgrade_asks_a_store_that_it_has(server: &ApiServer) {
+    server.install(TARGET, "{}").unwrap();
     let mut upgrade = server.connected(helm("template", TARGET));
     upgrade.args(["--is-upgrade", "--dry-run=server"]);
 
@@ -121,7 +122,9 @@ fn container(server: &ApiServer, values: &Value) -> Value {
     std::fs::write(&file, server.render(TARGET, &values.to_string()).unwrap()).unwrap();
     let resources = documents_of(file.path().to_str().unwrap());
 
-    let job = resources.iter().find(|resource| resource["kind"] == "Job");
+    let job = resources
+        .iter()
+        .find(|resource| resource["metadata"]["name"] == "idempotency-validate");
     let containers = job.unwrap()["spec"]["template"]["spec"]["containers"].as_array();
     let mut containers = containers.unwrap().iter();
     containers

@@ -228,10 +228,10 @@ fn an_incomplete_or_contradictory_module_is_refused_with_advice() {
 fn no_pod_names_its_user() {
     for target in TARGETS {
         let rendered = render(target, "{}").unwrap();
-        // The three pods are those of the store, the Job and `helm test`.
+        // The containers are those of the store, of the two Jobs and of `helm test`.
         assert_eq!(
             rendered.matches("runAsNonRoot: true").count(),
-            3,
+            5,
             "{target}"
         );
         assert!(
@@ -360,14 +360,17 @@ fn the_store_has_a_bounded_temporary_folder_that_does_not_count_as_its_memory() 
     for values in ["{}", ON_POSTGRES] {
         let rendered = resources("istio-gateway", values);
         let pod = pod_of(&rendered, "Deployment");
-        let last = |list: &Value| list.as_array().unwrap().last().unwrap().clone();
+        let tmp = |list: &Value| {
+            let mut items = list.as_array().unwrap().iter();
+            items.find(|item| item["name"] == "tmp").unwrap().clone()
+        };
 
         assert_eq!(
-            last(&pod["spec"]["containers"][0]["volumeMounts"]),
+            tmp(&pod["spec"]["containers"][0]["volumeMounts"]),
             json!({"name": "tmp", "mountPath": "/tmp"})
         );
         assert_eq!(
-            last(&pod["spec"]["volumes"]),
+            tmp(&pod["spec"]["volumes"]),
             json!({"name": "tmp", "emptyDir": {"sizeLimit": "2Gi"}})
         );
         let annotations = &pod["metadata"]["annotations"];

@@ -4,6 +4,7 @@
 pub mod init;
 mod inputs;
 pub mod protect;
+pub mod release;
 mod run_file;
 mod run_store;
 pub mod snippet;

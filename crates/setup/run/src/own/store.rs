@@ -80,7 +80,7 @@ pub fn start_service(
             store::open(
                 &target.settings.store,
                 min_replicas,
-                target.source.as_deref(),
+                target.source.as_deref().map(store::Witness::Settings),
             )?,
             settings,
         ))

@@ -10,5 +10,5 @@ pub(crate) use self::awaited_note::AwaitedNote;
 pub(crate) use self::keeper::{Keeper, Noting, Warnings};
 pub(crate) use self::login::{LoginCheck, Progress};
 pub(crate) use self::service::StoreService;
-pub use self::service::open;
+pub use self::service::{Witness, open};
 pub use self::target::{Flags, Target};

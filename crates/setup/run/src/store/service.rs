@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use idempotency_redis_client::Redis;
 use idempotency_settings as settings;
-use idempotency_sql_store::{NEW_STORE_RISK, Purpose};
+use idempotency_sql_store::{Marker, NEW_STORE_RISK, Purpose};
 use idempotency_store_service::{Endpoint, HealthSource, Hosted, Settings, Store};
 
 use crate::Error;
@@ -21,12 +21,21 @@ pub struct StoreService {
     outage: Option<String>,
 }
 
-/// Opens the store of a service that listens on a port, and logs where its records are. The
-/// `settings` have named it. A database stays open until the second value is dropped.
+/// What can say that a database has had a table.
+#[derive(Clone, Copy)]
+pub enum Witness<'a> {
+    /// The settings that have named it, beside which its marker is kept.
+    Settings(&'a Path),
+    /// A marker that the chart mounts.
+    Mounted(&'a Path),
+}
+
+/// Opens the store of a service that listens on a port, and logs where its records are. A database
+/// stays open until the second value is dropped.
 pub fn open(
     store: &settings::Store,
     min_replicas: u32,
-    settings: Option<&Path>,
+    witness: Option<Witness<'_>>,
 ) -> Result<(Store, Option<Database>), Error> {
     let options = match store {
         settings::Store::Redis(redis) => {
@@ -48,7 +57,10 @@ pub fn open(
     };
 
     let location = &options.location;
-    let marker = settings.map(|settings| store_marker(location, Some(settings), None));
+    let marker = witness.map(|witness| match witness {
+        Witness::Settings(settings) => store_marker(location, Some(settings), None),
+        Witness::Mounted(file) => Marker::mounted(location.to_string(), file.to_owned()),
+    });
     let database = Database::open(options, Purpose::Service, marker.unwrap_or_default())?;
     if database.is_new {
         log::info!("records are in {location}, in a new table. {NEW_STORE_RISK}");
