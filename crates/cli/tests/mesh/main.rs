@@ -15,6 +15,7 @@ mod dry_run;
 mod gitops;
 mod grpc;
 mod helm_test;
+mod init;
 mod losses;
 mod password;
 mod release;

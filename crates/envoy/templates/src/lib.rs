@@ -14,13 +14,15 @@
 //! under `if let Some(http2_window)`, and `snippet.rs` sets the field. A new option takes these
 //! three steps. A template that names an unknown field or file doesn't compile.
 //!
-//! [`starter`] is the plugin configuration that `idempotency init` writes, [`recipe`] has the rules
+//! [`starter`] is the plugin configuration that `idempotency init` writes, [`chart`] what it writes
+//! around that for a mesh, [`recipe`] has the rules
 //! of `init --recipe`, [`defaults`] what `init` and `run` assume, [`quotas`] how much room a rate
 //! needs, and [`timeouts`] what their time limits mean.
 
 pub mod address;
 pub mod admin_address;
 pub mod blocks;
+pub mod chart;
 pub mod defaults;
 mod limits;
 pub mod quotas;

@@ -80,6 +80,8 @@ pub struct Preamble {
     pub memory: Option<Memory>,
     /// The quotas in Redis.
     pub quotas: Option<Quotas>,
+    /// `Some` if the settings go into the values of the Helm chart.
+    pub key_prefix: Option<String>,
     pub is_shadow: bool,
     /// `None` for the default namespace.
     pub namespace: Option<String>,
@@ -166,7 +168,7 @@ impl LabelList {
 }
 
 impl Preamble {
-    /// Whether the file has `run` or `envoy`, whose command completes the settings.
+    /// Whether the file has `run` or `envoy`.
     pub const fn has_section(&self) -> bool {
         !self.run.is_empty() || !self.envoy.is_empty()
     }

@@ -17,7 +17,7 @@ pub struct AcceptanceArgs {
     /// Accept a finding for good, by a comment in the new file. CODE is the code that its message
     /// has in square brackets. May be repeated.
     #[arg(long, value_name = "CODE", value_parser = code_parser(), display_order = 100)]
-    allow: Vec<String>,
+    pub allow: Vec<String>,
 }
 
 fn code_parser() -> PossibleValuesParser {

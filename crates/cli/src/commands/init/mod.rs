@@ -6,6 +6,7 @@ mod draft;
 mod earlier_records;
 mod ejection;
 mod envoy;
+mod kubernetes;
 mod namespace;
 mod output_file;
 mod recipe;
@@ -62,7 +63,10 @@ const SHARED_RECORDS: &str = "These listeners share their records, so a request 
 /// the file's folder. Unless you pass --store, the records are kept in records.db in that folder.
 /// If `run` already has a file of its own for this upstream, they stay in that file.
 ///
-/// With neither --envoy nor --upstream, you get a file for `run --config` or `envoy-snippet`.
+/// For Istio, pass --kubernetes, --scope, --store and --registry. You get the values for the Helm
+/// chart, and a patch for the pods.
+///
+/// With none of these three, you get a file for `run --config` or `envoy-snippet`.
 ///
 /// Each POST and PATCH then needs an Idempotency-Key header, or it gets 400. A PUT or DELETE is
 /// protected if it has one. If you have live traffic, begin with --mode shadow.
@@ -89,6 +93,30 @@ pub struct Args {
     /// several listeners [default: the HTTP listener, if there is only one].
     #[arg(long, value_name = "NAME", requires = "envoy", display_order = 5)]
     listener: Vec<String>,
+    /// What `kubectl get -o yaml` prints for your Service and its Deployment, or - for standard
+    /// input.
+    ///
+    /// For a waypoint, pass its Gateway, its Deployment and your Service. For Istio's gateway, pass
+    /// its Gateway, Deployment and Service, and your route. Add the output of `kubectl get
+    /// destinationrules -A -o yaml` after a line ---, so that the chart can set an idle timeout. The
+    /// values go into values.yaml unless you name a file, and the patch into pods.yaml beside it.
+    #[arg(
+        long,
+        value_name = "FILE",
+        display_order = 5,
+        conflicts_with_all = options_of_run(),
+        conflicts_with_all = ["envoy", "recipe", "force"]
+    )]
+    kubernetes: Option<PathBuf>,
+    /// The registry to which you push the command's image, such as registry.example/team. This
+    /// needs --kubernetes.
+    #[arg(
+        long,
+        value_name = "HOST/PATH",
+        requires = "kubernetes",
+        display_order = 5
+    )]
+    registry: Option<String>,
     #[command(flatten)]
     rules: RuleArgs,
     /// Whether the filter protects requests, or only counts what it would do [default: enforce].
@@ -153,13 +181,16 @@ fn options_of_run() -> Vec<clap::Id> {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    if args.envoy.is_none() {
+    if args.envoy.is_none() && args.kubernetes.is_none() {
         args.check_without_envoy()?;
     }
     args.rules
         .handling
         .check()
         .map_err(|error| error.on_command_line())?;
+    if let Some(resources) = &args.kubernetes {
+        return kubernetes::run(args, resources, output);
+    }
 
     let mut rules = Rules::named(&args.recipe)?;
     if args.rules.scope.is_none() && rules.needs_caller() {

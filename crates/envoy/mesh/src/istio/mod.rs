@@ -21,9 +21,11 @@ mod patch;
 mod patch_content;
 mod patched_proxy;
 mod pod;
+mod pod_settings;
 mod proxies;
 mod selection;
 mod server;
+mod site;
 mod waypoint;
 
 pub use self::extension::{
@@ -37,8 +39,10 @@ pub use self::patch::{ConfigPatch, Context, Operation};
 pub use self::patch_content::PatchContent;
 pub use self::patched_proxy::{PatchedProxies, PatchedProxy};
 pub use self::pod::NoSidecar;
+pub use self::pod_settings::{PodSettings, UnreadableAnnotation};
 pub use self::proxies::{Proxies, Proxy, gateway_name};
 pub use self::selection::{Mode, Selection, reaches};
 pub use self::server::Server;
+pub use self::site::{Site, SiteKind, Unclear};
 pub(crate) use self::waypoint::ingress_uses_waypoint;
 pub use self::waypoint::{REFERENCED_SERVICES, USE_CANARY, WAYPOINT_FOR};

@@ -4,7 +4,7 @@ use envoy_yaml::Node;
 
 use crate::kubernetes::{Index, Workload};
 
-const CONTAINER: &str = "istio-proxy";
+pub(super) const CONTAINER: &str = "istio-proxy";
 const INJECT: &str = "sidecar.istio.io/inject";
 const REVISION: &str = "istio.io/rev";
 /// Annotations of a pod by which requests can miss its sidecar.
@@ -85,6 +85,10 @@ impl<'m> Workload<'m> {
 
     pub(super) fn runs_gateway(&self) -> bool {
         self.runs_as("router") || self.templates().any(|name| name.contains("gateway"))
+    }
+
+    pub(super) fn is_gateway(&self) -> bool {
+        self.runs_as("router") || self.templates().any(|name| name == "gateway")
     }
 
     /// The names of the injection templates that the pod asks for.

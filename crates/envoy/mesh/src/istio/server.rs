@@ -68,6 +68,37 @@ impl<'m> Server<'m> {
             .is_some_and(|namespace| may_be_same_namespace(namespace, self.gateway.namespace()))
     }
 
+    /// The name of its route table, or `None` if it takes no HTTP. `pod_port` translates a port of the
+    /// gateway's Service.
+    pub(super) fn table(self, pod_port: impl Fn(u64) -> Option<u64>) -> Option<String> {
+        let port = self.node.get("port")?;
+        let number = port.get("number")?.integer()?;
+        let bind = self
+            .node
+            .text_field("bind")
+            .map(|address| format!(".{address}"))
+            .unwrap_or_default();
+
+        if self.is_plain_http() {
+            return Some(format!("http.{}{bind}", pod_port(number).unwrap_or(number)));
+        }
+        let ends_tls = self
+            .node
+            .at(&["tls", "mode"])
+            .and_then(Node::text)
+            .is_some_and(|mode| !mode.ends_with("PASSTHROUGH"));
+        let is_https = port.text_field("protocol")?.eq_ignore_ascii_case("HTTPS");
+        let (name, namespace) = (
+            self.gateway.name(),
+            envoy_yaml::namespace(self.gateway.placed()),
+        );
+
+        (is_https && ends_tls).then_some(format!(
+            "https.{number}.{}.{name}.{namespace}{bind}",
+            port.text_field("name")?
+        ))
+    }
+
     pub fn is_plain_http(self) -> bool {
         let protocol = self.node.at(&["port", "protocol"]).and_then(Node::text);
         let protocol = protocol.unwrap_or_default().to_ascii_uppercase();

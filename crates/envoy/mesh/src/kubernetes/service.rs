@@ -29,6 +29,22 @@ impl<'m> Service<'m> {
             && selector.is_subset(&workload.labels)
     }
 
+    /// The port of the pods to which it leads this one of its own.
+    pub(crate) fn pod_port(self, port: u64, workload: &Workload<'m>) -> Option<u64> {
+        let target = self
+            .ports()
+            .find(|own| own.number() == Some(port))?
+            .0
+            .get("targetPort")?;
+        let containers = workload.pod.list_at(&["spec", "containers"]).iter();
+        let mut ports = containers.flat_map(|container| container.list("ports"));
+
+        target.integer().or_else(|| {
+            let named = ports.find(|port| port.text_field("name") == target.text())?;
+            named.get("containerPort")?.integer()
+        })
+    }
+
     pub fn cluster_ip_location(self) -> Location<'m> {
         self.spec_location("clusterIP")
     }

@@ -1,4 +1,6 @@
-{%- if envoy.is_empty() -%}
+{%- if key_prefix.is_some() -%}
+# For a description of every setting, run `idempotency schema`.
+{%- else if envoy.is_empty() -%}
 # To check this file, run `idempotency validate`. For a description of every setting, run `idempotency schema`.
 {%- else -%}
 # After each change to this file, run `idempotency protect`.
@@ -37,5 +39,13 @@ store:
   # They are enough for {{ quotas.capacity() }} with responses of 1 KiB, even if one caller sends all the keys.
   # Give Redis {{ quotas.redis_mebibytes() }} MiB of memory for each Envoy. Add more for restarts, because a restarted Envoy counts
   # from zero while its old records are still in Redis.
-  redis: { max_records: {{ quotas.max_records }}, max_bytes: {{ quotas.mebibytes }}MiB }
+  {%- if let Some(key_prefix) = key_prefix %}
+  {% include "starter/key-prefix.yaml" %}
+  {%- endif %}
+  redis: { {% if let Some(key_prefix) = key_prefix %}key_prefix: {{ Scalar::json(key_prefix) }}, {% endif %}max_records: {{ quotas.max_records }}, max_bytes: {{ quotas.mebibytes }}MiB }
+{%- else if let Some(key_prefix) = key_prefix %}
+
+store:
+  {% include "starter/key-prefix.yaml" %}
+  redis: { key_prefix: {{ Scalar::json(key_prefix) }} }
 {%- endif %}

@@ -93,7 +93,7 @@ rules:
   require_caller: false
   {%- endif %}
 {%- endfor %}
-{%- if !is_inline && !head.has_section() %}
+{%- if !is_inline && !head.has_section() && head.key_prefix.is_none() %}
 
 {% include "starter/execute-cluster.yaml" %}
 {%- endif %}

@@ -3,7 +3,7 @@
 mod claims;
 pub mod private;
 mod section;
-mod store;
+pub mod store;
 
 use std::path::Path;
 
@@ -130,7 +130,7 @@ fn preamble(
 }
 
 /// A gateway usually serves more than payments, so a rule for all its paths needs a decision.
-fn check_mode(args: &Args) -> Result<(), Failure> {
+pub fn check_mode(args: &Args) -> Result<(), Failure> {
     if args.mode.is_none() && args.rules.path.is_empty() {
         return Err(Failure::usage(
             "without --path, every POST and PATCH that has no Idempotency-Key would get 400, even a login\n  -> pass --path \

@@ -136,7 +136,7 @@ fn address(options: &StoreOptions) -> Result<(StoreChoice, RunSetting), Failure>
 }
 
 /// A value of `--redis` may have several addresses, and each may lack its scheme.
-fn redis_urls(lists: &[String]) -> Vec<String> {
+pub fn redis_urls(lists: &[String]) -> Vec<String> {
     let with_scheme = |address: &str| {
         if address.contains("://") {
             address.to_owned()
@@ -202,7 +202,7 @@ fn memory(demand: Demand) -> Result<Memory, Failure> {
     Ok(Memory { size, notes })
 }
 
-fn quotas(demand: Demand) -> Result<Quotas, Failure> {
+pub fn quotas(demand: Demand) -> Result<Quotas, Failure> {
     let quotas = Quotas::holding(demand.rate, demand.span, demand.record_ttl);
     check_records(quotas.max_records, *QUOTA_RECORDS.end())?;
     Ok(quotas)
