@@ -96,20 +96,6 @@ impl Rule {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use crate::config::{DEFAULT_KEY_PREFIX, load};
-
-    #[test]
-    fn the_constant_is_the_default_of_key_prefix() {
-        let json = br#"{"store": {"redis": {"cluster": "c"}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
-        assert_eq!(
-            load(json).unwrap().redis().unwrap().key_prefix,
-            DEFAULT_KEY_PREFIX
-        );
-    }
-}
-
 #[doc(hidden)]
 impl Rule {
     /// The headers that hold a whole key.
@@ -130,5 +116,19 @@ impl Rule {
         let keyed = self.matcher.keyed_methods.iter();
 
         (self.matcher.methods.iter()).chain(keyed.filter(move |_| has_header))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{DEFAULT_KEY_PREFIX, load};
+
+    #[test]
+    fn the_constant_is_the_default_of_key_prefix() {
+        let json = br#"{"store": {"redis": {"cluster": "c"}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
+        assert_eq!(
+            load(json).unwrap().redis().unwrap().key_prefix,
+            DEFAULT_KEY_PREFIX
+        );
     }
 }
