@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use idempotency_protect::commands::release::{Release, Revision};
 
@@ -49,6 +49,9 @@ struct Compare {
     /// The value `allowChange`.
     #[arg(long)]
     allow: Option<String>,
+    /// The resourceVersion of the live revision's ConfigMap.
+    #[arg(long)]
+    since: Option<String>,
     /// The revision is the target of a rollback.
     #[arg(long)]
     rollback: bool,
@@ -73,7 +76,7 @@ fn compare(args: &Compare, output: &Output) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
 
-    let judgement = release.judge(&next)?;
+    let judgement = release.judge(&next, args.since.as_deref())?;
     output.warn_of(
         judgement
             .verdict
@@ -130,15 +133,16 @@ fn read_revision(path: &Path) -> Result<Option<Revision>, Failure> {
 }
 
 fn wait_for_store(host: &str, timeout: Duration) -> Result<Exit, Failure> {
-    let start = Instant::now();
+    let mut waited = Duration::ZERO;
 
     while (host, 0).to_socket_addrs().is_err() {
-        if start.elapsed() >= timeout {
+        if waited >= timeout {
             return Err(Failure::findings(
                 "no pod of the store service has become ready. Its log says why it can't use PostgreSQL".to_owned(),
             ));
         }
         std::thread::sleep(LOOKUP_PAUSE);
+        waited += LOOKUP_PAUSE;
     }
     Ok(Exit::Ok)
 }

@@ -287,6 +287,13 @@ fn an_unclear_input_names_its_cause_and_writes_nothing() {
             "shop/payments, shop/billing",
         ),
         (vec![ISTIO_GATEWAY], BY_TOKEN, 2, "is a gateway"),
+        (
+            vec![&ISTIO_GATEWAY.replace("args: [ proxy, router ], ", "")],
+            BY_TOKEN,
+            2,
+            "is a gateway",
+        ),
+        (vec![], BY_TOKEN, 2, "is empty"),
         (vec![SERVERS, ROUTES], BY_TOKEN, 2, "lacks the Deployment"),
         (
             vec![ISTIO_GATEWAY, SERVERS],

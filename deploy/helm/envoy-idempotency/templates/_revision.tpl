@@ -1,17 +1,28 @@
 {{/* What the hooks know of a revision. `idempotency chart-hook` reads it, also that of a later version. */}}
 
-{{/* Takes a URL of PostgreSQL or Redis. The same without its scheme, user and options, which don't choose the records. */}}
+{{/* Takes the URL of PostgreSQL or Redis, and the name of a Sentinel's primary. What of that chooses the records, in one spelling. */}}
 {{- define "idempotency.databaseAddress" -}}
-{{- regexReplaceAll "[a-z]+://([^/@]*@)?|[?].*" . "" }}
+{{- $isPostgres := hasPrefix "postgres" (first .) }}
+{{- $addresses := list }}
+{{- range ternary (initial .) (splitList "," (first .)) $isPostgres }}
+  {{- $bare := regexReplaceAll "^ *[a-z]+://|[?].*" . "" }}
+  {{- $user := regexFind "^[^/]*@" $bare }}
+  {{- $host := trimPrefix $user $bare | regexFind "^[^/]*" }}
+  {{- $name := trimPrefix (print $user $host) $bare | trimAll "/" | default (ternary (trimSuffix "@" $user) "0" $isPostgres) }}
+  {{- $port := ternary "" (ternary ":5432" ":6379" $isPostgres) (regexMatch ":[0-9]+$" $host) }}
+  {{- $options := regexFindAll "[?&](dbname|host|hostaddr|port|user)=[^&]*" . -1 | join "" | replace "?" "&" }}
+  {{- $addresses = append $addresses (print (lower $host) $port "/" $name $options) }}
+{{- end }}
+{{- append (sortAlpha $addresses) (last .) | compact | join "," }}
 {{- end }}
 
 {{- define "idempotency.database" -}}
-{{- include "idempotency.databaseAddress" (.Values.postgres.url | default .Values.redis.url) }}
+{{- include "idempotency.databaseAddress" (list (.Values.postgres.url | default .Values.redis.url) .Values.redis.sentinel) }}
 {{- end }}
 
 {{/* This revision, as JSON. Each of its `places` has the conditions under which a request passes the filter. */}}
 {{- define "idempotency.revision" -}}
-{{- $proxies := ternary (dict "gateway" .Values.gateway) .Values.selector (not (empty .Values.gateway)) }}
+{{- $proxies := ternary (dict "gateway" .Values.gateway) .Values.selector (not (empty .Values.gateway)) | merge (dict "target" .Values.target) }}
 {{- $places := list }}
 {{- range $kind := list "services" "routes" "grpcRoutes" }}
   {{- range get $.Values $kind }}
@@ -36,15 +47,33 @@
     {{- $labels := dig "metadata" "labels" dict (lookup "v1" "Service" $.Release.Namespace $name) }}
     {{- $filter := dig "annotations" "envoy-idempotency/records" "{}" .template.metadata | fromJson }}
     {{- $running = dict "number" (sub $.Release.Revision 1) "enabled" (not (hasKey $labels "envoy-idempotency/filter")) "database" "" "filter" (omit $filter "run") }}
-    {{- range (first .template.spec.containers).env }}
+    {{- $store := first .template.spec.containers }}
+    {{- $sentinel := join "\n" $store.args | regexFind "--sentinel=.*" | trimPrefix "--sentinel=" }}
+    {{- range $store.env }}
       {{- if has .name (list "IDEMPOTENCY_STORE_URL" "IDEMPOTENCY_REDIS_URL") }}
-        {{- $_ := set $running "database" (include "idempotency.databaseAddress" .value) }}
+        {{- $_ := set $running "database" (include "idempotency.databaseAddress" (list .value $sentinel)) }}
       {{- end }}
     {{- end }}
   {{- end }}
   {{- $_ := set . "running" $running }}
 {{- end }}
 {{- toJson .running }}
+{{- end }}
+
+{{/* Takes the root, and `live` or `replaced`. The revision in that ConfigMap, as JSON. */}}
+{{- define "idempotency.storedRevision" -}}
+{{- $map := lookup "v1" "ConfigMap" (first .).Release.Namespace (printf "%s-%s" (first .).Release.Name (last .)) }}
+{{- dig "binaryData" (print (last .) ".json") "" $map | b64dec | default "{}" }}
+{{- end }}
+
+{{/* What a rollback may return to if this upgrade fails, as JSON. After an upgrade that has failed too, that stays the same. */}}
+{{- define "idempotency.replaced" -}}
+{{- $replaced := include "idempotency.storedRevision" (list . "replaced") | fromJson }}
+{{- $live := (include "idempotency.storedRevision" (list . "live") | fromJson).number | int }}
+{{- if not (and (lt (int $replaced.number) $live) (le $live (int $replaced.through))) }}
+  {{- $replaced = include "idempotency.running" . | fromJson }}
+{{- end }}
+{{- set $replaced "through" .Release.Revision | toJson }}
 {{- end }}
 
 {{/* Not empty for an install, and for an upgrade from a revision that enforces no rule to one that does. */}}
@@ -65,7 +94,7 @@ namespace: {{ $root.Release.Namespace | quote }}
 labels: {{- include "idempotency.labels" $root | nindent 2 }}
 {{- end }}
 
-{{/* The container that judges this revision, without its last argument. The pod needs the next two templates. */}}
+{{/* The container that judges this revision, without its last arguments. The pod needs the next two templates. */}}
 {{- define "idempotency.compareContainer" -}}
 name: compare
 {{ include "idempotency.container" . }}
@@ -77,9 +106,6 @@ args:
 - compare
 - --release={{ .Release.Name }}
 - --namespace={{ .Release.Namespace }}
-{{- with .Values.allowChange }}
-- --allow={{ . }}
-{{- end }}
 - /etc/revisions
 {{- end }}
 

@@ -18,8 +18,7 @@ metadata: {{- include "idempotency.metadata" (list . "enforced") | nindent 2 }}
 binaryData:
   enforced.json: {{ include "idempotency.revision" . | b64enc }}
 {{- end }}
-{{- $running := include "idempotency.running" . }}
-{{- if and .Release.IsUpgrade (fromJson $running) }}
+{{- if and .Release.IsUpgrade (include "idempotency.running" . | fromJson) }}
 ---
 # It stays if this upgrade fails, and then lets the rollback pass.
 apiVersion: v1
@@ -30,7 +29,7 @@ metadata: {{- include "idempotency.metadata" (list . "replaced") | nindent 2 }}
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation
 binaryData:
-  replaced.json: {{ b64enc $running }}
+  replaced.json: {{ include "idempotency.replaced" . | b64enc }}
 {{- end }}
 ---
 # Removes that ConfigMap after a success.

@@ -70,6 +70,13 @@ spec:
         {{- end }}
       {{- end }}
       - {{ include "idempotency.compareContainer" . | indent 8 | trim }}
+        {{- /* Unlike the number of a revision, this never comes back after a rollback. */}}
+        {{- with dig "metadata" "resourceVersion" "" (lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-live")) }}
+        - --since={{ . }}
+        {{- end }}
+        {{- with .Values.allowChange }}
+        - --allow={{ . }}
+        {{- end }}
       volumes:
       {{- with and $checksStore (include "idempotency.databaseVolumes" . | trim) }}
       {{- . | nindent 6 }}

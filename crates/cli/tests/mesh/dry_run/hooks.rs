@@ -12,7 +12,7 @@ use testkit::{
 };
 
 use super::api_server::ApiServer;
-use super::helm::{assert_refused, helm, render, tool};
+use super::helm::{assert_refused, helm, render, resources, tool};
 use super::kubelet::{self, get, with_hooks};
 
 const TARGET: &str = "istio-sidecar";
@@ -124,6 +124,56 @@ fn commands(said: &str) -> Vec<&str> {
     lines
         .filter(|line| line.starts_with("helm rollback"))
         .collect()
+}
+
+#[test]
+fn only_what_chooses_the_records_makes_another_database() {
+    let database = |store: &Value| {
+        let mut values = json!({"redis": {"url": "", "passwordSecret": {"name": ""}}});
+        deep_merge(&mut values, store);
+        let rendered = resources(TARGET, &values.to_string());
+        let job = rendered
+            .iter()
+            .find(|resource| resource["kind"] == "Job")
+            .unwrap();
+        let revision =
+            job["spec"]["template"]["metadata"]["annotations"]["envoy-idempotency/revision"]
+                .as_str();
+        serde_json::from_str::<Value>(revision.unwrap()).unwrap()["database"].take()
+    };
+    let postgres = |url: &str| json!({"postgres": {"url": format!("postgres://{url}")}});
+    let sentinels =
+        |url: &str, name: &str| json!({"redis": {"url": url, "sentinel": name, "minReplicas": 1}});
+
+    for (left, right, is_same) in [
+        (
+            postgres("a@db:5432/pay"),
+            postgres("b@DB/pay?sslmode=require"),
+            true,
+        ),
+        (
+            postgres("a@db/pay"),
+            postgres("a@db/pay?dbname=other"),
+            false,
+        ),
+        (postgres("a@db"), postgres("b@db"), false),
+        (
+            sentinels("redis://a,redis://b", "one"),
+            sentinels("redis://b:6379/0,redis://a", "one"),
+            true,
+        ),
+        (
+            sentinels("redis://a", "one"),
+            sentinels("redis://a", "two"),
+            false,
+        ),
+    ] {
+        assert_eq!(
+            database(&left) == database(&right),
+            is_same,
+            "{left} {right}"
+        );
+    }
 }
 
 /// The steps share one server, which is slow to start.
@@ -251,15 +301,23 @@ fn an_acceptance_holds_for_one_change(cluster: &Cluster) {
 fn one_command_accepts_a_rollback(cluster: &Cluster) {
     cluster.upgrade(&json!({}), &[]).unwrap();
     let (revision, filter) = (cluster.revision(), cluster.filter());
-    cluster
-        .upgrade(&cluster.accept(by_tenant(), "[changed-scope]"), &[])
-        .unwrap();
+    let change = cluster.accept(by_tenant(), "[changed-scope]");
+    cluster.upgrade(&change, &[]).unwrap();
+    let changed = cluster.revision();
 
     let said = cluster
         .helm(&format!("helm rollback idempotency {revision}"))
         .unwrap_err();
     assert_ne!(cluster.filter(), filter);
     cluster.helm(commands(&said)[0]).unwrap();
+    assert_eq!(cluster.filter(), filter);
+
+    // The acceptance is used up, both in Git and in the revision that has it.
+    assert_refused(cluster.upgrade(&change, &[]), "[changed-scope]");
+    let said = cluster
+        .helm(&format!("helm rollback idempotency {changed}"))
+        .unwrap_err();
+    cluster.helm(commands(&said)[1]).unwrap();
     assert_eq!(cluster.filter(), filter);
 }
 
@@ -273,6 +331,22 @@ fn a_failed_upgrade_rolls_back(cluster: &Cluster) {
         .unwrap_err();
     assert!(!said.contains("[changed-scope]"), "{said}");
     assert_eq!(cluster.filter(), filter, "{said}");
+
+    // So does one by hand, even after a further attempt.
+    cluster.upgrade(&json!({}), &[]).unwrap();
+    let (revision, change) = (
+        cluster.revision(),
+        cluster.accept(by_tenant(), "[changed-scope]"),
+    );
+    cluster
+        .upgrade(&change, &["--wait", "--timeout=3s"])
+        .unwrap_err();
+    assert_ne!(cluster.filter(), filter);
+    assert_refused(cluster.upgrade(&json!({}), &[]), "[changed-scope]");
+    cluster
+        .helm(&format!("helm rollback idempotency {revision}"))
+        .unwrap();
+    assert_eq!(cluster.filter(), filter);
 }
 
 fn applied_hooks_make_no_payment(cluster: &Cluster) {

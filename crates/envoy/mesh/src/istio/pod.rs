@@ -87,8 +87,11 @@ impl<'m> Workload<'m> {
         self.runs_as("router") || self.templates().any(|name| name.contains("gateway"))
     }
 
-    pub(super) fn is_gateway(&self) -> bool {
-        self.runs_as("router") || self.templates().any(|name| name == "gateway")
+    /// A sidecar would have a service beside it.
+    pub(super) fn may_be_gateway(&self) -> bool {
+        let containers = self.pod.list_at(&["spec", "containers"]);
+        matches!(containers, [only] if only.text_field("name") == Some(CONTAINER))
+            || self.runs_gateway()
     }
 
     /// The names of the injection templates that the pod asks for.

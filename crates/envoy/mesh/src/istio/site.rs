@@ -112,7 +112,7 @@ impl<'i, 'm> Site<'i, 'm> {
             Vec::from_iter(controllers(index).filter(|workload| service.selects(workload)));
         for workload in &workloads {
             let title = workload.resource.title();
-            if workload.is_gateway() {
+            if workload.may_be_gateway() {
                 let cause =
                     format!("{title} is a gateway, but its Gateway and its routes are missing");
                 return Err(unclear(
@@ -155,7 +155,7 @@ impl<'i, 'm> Site<'i, 'm> {
             );
             return Err(unclear(
                 format!(
-                    "it lacks the Deployment that Istio has made for {}",
+                    "it lacks the Deployment that Istio has made for {}. For Envoy Gateway, follow docs/deploy/envoy-gateway.md instead",
                     gateway.title()
                 ),
                 *gateway,

@@ -21,6 +21,9 @@ const DIGITS: usize = 12;
 #[derive(Deserialize)]
 pub struct Revision {
     pub number: u32,
+    /// The last upgrade that has tried to replace it.
+    #[serde(default)]
+    through: u32,
     enabled: bool,
     /// The address of the records, without a login.
     database: String,
@@ -53,13 +56,14 @@ impl Release {
         let both = self.replaced.as_ref().zip(self.live.as_ref());
 
         both.is_some_and(|(replaced, live)| {
-            live.number == replaced.number.saturating_add(1)
+            (replaced.number < live.number && live.number <= replaced.through)
                 && (replaced.enabled, &replaced.database, &replaced.filter)
                     == (target.enabled, &target.database, &target.filter)
         })
     }
 
-    pub fn judge(&self, next: &Revision) -> Result<Judgement, InputError> {
+    /// `since` tells this time of the live revision from an earlier one, if the cluster says that.
+    pub fn judge(&self, next: &Revision, since: Option<&str>) -> Result<Judgement, InputError> {
         // A release of an earlier chart has no `ConfigMap`s.
         let live = self.live.as_ref().or(self.replaced.as_ref());
         // What the live revision has changed was accepted then.
@@ -84,7 +88,8 @@ impl Release {
         };
 
         let changes = BTreeSet::from_iter(earlier.iter().flat_map(|old| old.changes_to(next)));
-        let identity = serde_json::json!([live.map(|live| live.number), changes]).to_string();
+        let identity =
+            serde_json::json!([live.map(|live| live.number), since, changes]).to_string();
         Ok(Judgement {
             verdict: decide(
                 Way::Protect,

@@ -42,13 +42,22 @@ pub fn run(args: &Args, resources: &Path, output: &Output) -> Result<Exit, Failu
 
     let file =
         File::read(resources).map_err(|error| Failure::usage(format!("--kubernetes: {error}")))?;
+    let name = if resources == Path::new("-") {
+        "standard input"
+    } else {
+        &file.name
+    };
+    if file.bytes.trim_ascii().is_empty() {
+        return Err(Failure::usage(format!(
+            "--kubernetes: {name} is empty, as after a `kubectl get` that has failed"
+        )));
+    }
     let manifest = file.manifest()?;
     let index = Index::new(&manifest);
     let site = Site::find(&index).map_err(|Unclear { cause, command }| {
         Failure::usage(format!(
-            "nothing was written, because {} doesn't show what to protect: {cause}\n  -> `{command}` prints what is \
-             needed. Put a line --- between the outputs of two commands",
-            file.name
+            "nothing was written, because {name} doesn't show what to protect: {cause}\n  -> `{command}` prints what is \
+             needed. Put a line --- between the outputs of two commands"
         ))
     })?;
     let pods = pod_settings(&site)?;

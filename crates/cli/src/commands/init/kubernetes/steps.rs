@@ -9,7 +9,7 @@ use super::store::Database;
 use crate::commands::init::{Args, NEEDS_KEYS, describe_prefix};
 
 const IDLE: &str =
-    "A payment is blocked if it is sent just as your server closes an idle connection";
+    "a payment is blocked if it is sent just as your server closes an idle connection";
 const GUIDE: &str = "docs/deploy/istio.md#3-prepare-the-service";
 
 /// What the two files leave to the user. `rules` may apply to the site's Services.
