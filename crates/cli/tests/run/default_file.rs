@@ -68,9 +68,8 @@ async fn a_service_that_moves_keeps_its_records_and_two_services_keep_their_own(
     let running = Running::from_command(run_at(&gateway, &moved, &port, &["--store", same])).await;
     assert!(running.ask(&payment("first")).await.is_replay());
     assert_eq!(moved.executions_of("first"), 0);
-    stop(running).await;
 
-    // A file of settings would get another store too.
+    // A file of settings would get another store too, and is often written before the switch.
     let mut init = command(&[
         "init",
         "--scope=header:x-account-id",
@@ -81,6 +80,7 @@ async fn a_service_that_moves_keeps_its_records_and_two_services_keep_their_own(
         .current_dir(gateway.folder.path())
         .env(STATE_HOME, gateway.folder.path().join("state"));
     assert_eq!(&choices(&gateway.refusal_of(init).await)[0], same);
+    stop(running).await;
 
     stop(Running::from_command(run_at(&gateway, &moved, &port, &["--store", other])).await).await;
     let running = Running::from_command(run_at(&gateway, &moved, &port, &[])).await;

@@ -1,7 +1,9 @@
 //! Two applications under `run` don't share a namespace by accident.
 
-use testkit::Redis;
-use testkit::cli::url;
+use serde_json::json;
+use testkit::cli::{Running, url};
+use testkit::scratch::Scratch;
+use testkit::{FakeService, Port, Redis};
 
 use super::refused_starts::{Gateway, payment, stop};
 
@@ -53,4 +55,24 @@ async fn another_upstream_is_refused_until_it_is_confirmed_and_then_both_can_res
     let settings = settings.replace(&url(&billing.service), &url(&copy.service));
     copy.folder.put("idempotency.yaml", &settings);
     assert!(copy.refusal("").await.contains("--same-application"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_folder_for_the_same_port_and_upstream_is_no_other_application() {
+    let (redis, service, port) = (
+        Redis::start().await,
+        FakeService::start().await,
+        Port::new(),
+    );
+
+    for namespace in ["shop", "slip"] {
+        let run = json!({"upstream": url(&service), "listen": port.addr(), "store": redis.blocking().url()});
+        let settings = json!({"run": run, "rules": [{"name": "pay", "scope": "shared", "namespace": namespace}]});
+        let folder = Scratch::with_files(&[("idempotency.yaml", &settings.to_string())]);
+
+        let running = Running::start_in(folder.path()).await;
+        running.ask(&payment("first")).await;
+        stop(running).await;
+    }
+    assert_eq!(service.executions_of("first"), 1);
 }

@@ -55,11 +55,11 @@ pub fn describe_fallback(changes: &[Finding]) -> String {
     )
 }
 
-/// The warning of a start that would have been refused for these `changes`, had the store answered.
+/// The error of a start that would have been refused for these `changes`, had the store answered.
 pub fn describe_missing_fallback(changes: &[Finding]) -> String {
     format!(
-        "the store answers again, and Envoy can't switch to the settings that were enforced last, although {}\n  \
-         -> restart this command now, because retries can run again",
+        "stopped, because the store answers again, and shows that {}\n  -> start this command again. It then falls back \
+         to the settings that were enforced last",
         describe_all(changes)
     )
 }

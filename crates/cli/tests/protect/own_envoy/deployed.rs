@@ -251,3 +251,20 @@ async fn a_missing_key_for_encryption_is_named_at_a_reload_and_at_a_start() {
     shop.assert_replays("first").await;
     assert!(stop(run).await.contains(MESSAGE));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fresh_checkout_with_another_key_prefix_gives_way() {
+    let redis = Redis::start().await;
+    let shop = Shop::on_redis(&redis.blocking().url()).await;
+    shop.pay_once(&[], "first").await;
+
+    shop.forget_what_has_served();
+    fs::remove_file(shop.folder.0.path().join(OUTPUT)).unwrap();
+    shop.folder.edit(
+        SETTINGS,
+        "rules:",
+        "store: { redis: { key_prefix: 'other:' } }\nrules:",
+    );
+    shop.protect();
+    shop.assert_start_falls_back("first").await;
+}

@@ -133,6 +133,8 @@ impl Way {
             _ if finding.severity == Severity::Note => false,
             Self::Snippet => false,
             Self::Against => is_certain || finding.code == Code::NotCompared,
+            // The watcher applies that edit anyway.
+            Self::Protect if change.is_switch && next.is_built_in() => false,
             // The user reads the warnings. Switching the filter off must always work.
             Self::Protect => {
                 is_certain || is_other_store || (finding.needs_acceptance && next.is_active())

@@ -19,7 +19,7 @@ struct Entry<'a> {
     relation: Relation,
 }
 
-/// Returns each entry as this service must compare its `new` settings with it.
+/// Returns each entry as this service must compare its `new` settings with it, the latest first.
 pub fn noted(history: &ConfigHistory, service: &Service, new: &Config) -> Vec<Noted> {
     let entries = entries(history, service, new);
     let last = enforced_last(&entries).map(|last| last.entry);
@@ -44,7 +44,7 @@ pub fn noted(history: &ConfigHistory, service: &Service, new: &Config) -> Vec<No
             ..Noted::new(old.config.clone(), &old.entry.settings, old.relation)
         }
     };
-    entries.iter().map(to_noted).collect()
+    entries.iter().rev().map(to_noted).collect()
 }
 
 /// The settings that this service has enforced last.
@@ -196,6 +196,7 @@ mod tests {
         let service = Service {
             upstream: upstream.to_owned(),
             file: file.map(str::to_owned),
+            gateway: None,
             has_one_upstream: true,
         };
         Instance { id, service }

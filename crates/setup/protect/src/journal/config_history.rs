@@ -11,7 +11,7 @@ use serde_json::Value;
 pub const LEASE: Duration = Duration::from_mins(15);
 /// The limit is for each upstream, so that one service can't push out the entries of another.
 pub const MAX_ENTRIES: usize = 64;
-const MAX_FILES: usize = 16;
+const MAX_FILES: usize = 32;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct ConfigHistory {
@@ -23,7 +23,7 @@ pub struct ConfigHistory {
 #[derive(Serialize, Deserialize)]
 pub struct HistoryEntry {
     pub upstream: String,
-    /// The files from which it was last read.
+    /// The files from which it was last read, and the gateways that have last run it.
     pub files: Vec<String>,
     pub settings: Value,
     /// From when to when it has last run without a pause.
@@ -40,12 +40,15 @@ pub struct HistoryEntry {
     pub accepted: BTreeMap<String, u64>,
 }
 
-/// What an instance knows about the service behind it. Both are digests.
+/// What an instance knows about the service behind it. The texts are digests.
 #[derive(Clone)]
 pub struct Service {
     pub upstream: String,
     /// The machine's name with the path of the configuration file.
     pub file: Option<String>,
+    /// The machine's name with the listener's port and the upstream. It counts as a file, and stays the
+    /// same if each deployment has a new folder.
+    pub gateway: Option<String>,
     /// Whether `upstream` is the address of one service, as it is for the built-in bootstrap.
     pub has_one_upstream: bool,
 }
@@ -188,8 +191,8 @@ impl HistoryEntry {
     }
 
     pub fn has_file_of(&self, service: &Service) -> bool {
-        let file = service.file.as_ref();
-        file.is_some_and(|file| self.files.contains(file))
+        let mut own = service.file.iter().chain(&service.gateway);
+        own.any(|file| self.files.contains(file))
     }
 
     pub fn is_running(&self) -> bool {
@@ -216,7 +219,8 @@ impl HistoryEntry {
         self.leases
             .insert(instance.id, now.saturating_add(millis(LEASE)));
 
-        if let Some(file) = &instance.service.file {
+        let service = &instance.service;
+        for file in service.gateway.iter().chain(&service.file) {
             self.files.retain(|known| known != file);
             self.files.insert(0, file.clone());
             self.files.truncate(MAX_FILES);

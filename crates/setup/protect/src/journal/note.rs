@@ -78,6 +78,14 @@ impl Note {
         )))
     }
 
+    /// Takes the place of a note that can't be read, with the settings that were enforced last.
+    pub fn of_copy(json: String) -> Self {
+        Self(Content::File {
+            with_records: vec![json],
+            last: None,
+        })
+    }
+
     /// Reads what the user's own Envoy must be compared with, if the file `settings` gives it `next`.
     pub fn of_own_envoy(
         store: &Store,
@@ -155,9 +163,7 @@ impl Note {
                     Some(noted)
                 };
 
-                let mut noted = Vec::from_iter(with_records.iter().rev().filter_map(to_noted));
-                noted.reverse();
-                noted
+                with_records.iter().rev().filter_map(to_noted).collect()
             }
         }
     }

@@ -50,10 +50,13 @@ impl EarlierSettings {
 
 impl Service {
     /// For the built-in bootstrap. `settings` is `None` if flags take the place of a file.
-    pub fn of_upstream(upstream: &Address, settings: Option<&Path>) -> Self {
+    pub fn of_upstream(upstream: &Address, port: u16, settings: Option<&Path>) -> Self {
+        let gateway = (port != 0).then(|| format!(" {port} {upstream}"));
+
         Self {
             upstream: digest(upstream.to_string().as_bytes()),
             file: settings.and_then(file_digest),
+            gateway: gateway.and_then(|gateway| on_this_machine(gateway.as_bytes())),
             has_one_upstream: true,
         }
     }
@@ -68,6 +71,7 @@ impl Service {
         Self {
             upstream: digest(place.to_string().as_bytes()),
             file: file_digest(settings),
+            gateway: None,
             has_one_upstream: false,
         }
     }
@@ -196,11 +200,17 @@ pub(super) fn shares_records(old: &Config, new: &Config) -> bool {
 
 /// Containers of different services have the same paths, so a path counts only with its machine.
 fn file_digest(path: &Path) -> Option<String> {
+    on_this_machine(
+        std::path::absolute(path)
+            .ok()?
+            .as_os_str()
+            .as_encoded_bytes(),
+    )
+}
+
+fn on_this_machine(name: &[u8]) -> Option<String> {
     let machine = std::fs::read("/proc/sys/kernel/hostname").ok()?;
-    let path = std::path::absolute(path).ok()?;
-    Some(digest(
-        &[&machine, path.as_os_str().as_encoded_bytes()].concat(),
-    ))
+    Some(digest(&[&machine, name].concat()))
 }
 
 #[cfg(test)]
@@ -253,6 +263,7 @@ mod tests {
         let service = Service {
             upstream: upstream.to_owned(),
             file: Some(format!("file-{id}")),
+            gateway: None,
             has_one_upstream: true,
         };
         Instance { id, service }

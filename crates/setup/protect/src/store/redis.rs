@@ -259,7 +259,9 @@ fn find_losses(node: &mut Node, memory: &Info) -> Vec<Finding> {
     let eviction = match Eviction::from_info(bytes.as_bytes(), policy.as_bytes()) {
         Eviction::Unknown if policy == "noeviction" => None,
         Eviction::Unknown if !memory.0.is_empty() => Some(risks::hidden_memory()),
-        eviction => risks::eviction(&eviction),
+        eviction @ (Eviction::Drops { .. } | Eviction::Keeps | Eviction::Unknown) => {
+            risks::eviction(&eviction)
+        }
     };
 
     let persistence = match Info::read(node, "persistence").get("aof_enabled") {

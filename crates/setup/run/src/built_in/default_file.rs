@@ -41,7 +41,7 @@ impl<'a> DefaultFile<'a> {
         let mut others = in_current_folder()
             .into_iter()
             .chain(self.of_same_users(folder));
-        if let Some(other) = others.find(|other| has_unserved_records(other)) {
+        if let Some(other) = others.find(|other| !is_served(other) && has_records(other)) {
             let quoted = |file: &Path| {
                 shlex::try_quote(&file.to_string_lossy())
                     .unwrap_or_default()
@@ -91,13 +91,14 @@ impl<'a> DefaultFile<'a> {
     }
 }
 
-/// A default file that was served on the port of `listen`, has records, and is not served now.
+/// A default file that was served on the port of `listen`, and has records. It may still be served, because
+/// `init` often comes before the switch. A file of 0.12.0 doesn't name its port, and counts only unserved.
 pub fn default_file_of_port(listen: SocketAddr) -> Option<PathBuf> {
     let folder = state_folder()?;
     let ours = DefaultFile::new(&folder, listen, None);
 
     ours.of_same_users(&folder)
-        .find(|file| has_unserved_records(file))
+        .find(|file| has_records(file) && (users_of(file).exists() || !is_served(file)))
 }
 
 fn users_of(file: &Path) -> PathBuf {
@@ -117,7 +118,7 @@ fn in_current_folder() -> Option<PathBuf> {
     std::path::absolute(DEFAULT_FILE).ok()
 }
 
-fn has_unserved_records(file: &Path) -> bool {
+fn has_records(file: &Path) -> bool {
     let noted = || Location::File(file.to_owned()).configurations();
-    file.is_file() && !is_served(file) && noted().is_ok_and(|noted| !noted.with_records.is_empty())
+    file.is_file() && noted().is_ok_and(|noted| !noted.with_records.is_empty())
 }

@@ -52,6 +52,14 @@ impl<'a> KnownStore<'a> {
         }
     }
 
+    /// Where the gateway on this `port` keeps the filter's settings that it has enforced last.
+    pub fn copy(&self, port: u16) -> Option<PathBuf> {
+        Some(
+            self.file(Fact::Started)?
+                .with_extension(format!("{port}.json")),
+        )
+    }
+
     fn file(&self, fact: Fact) -> Option<PathBuf> {
         let extension = match fact {
             Fact::Started => "started",

@@ -104,7 +104,6 @@ pub fn run(
     network::check_no_loop(proxy.listen, &proxy.upstream)?;
     let binary = envoy_binary::find_or_install(&|event| reporter.event(event))?;
 
-    // After those checks, so that a start that fails them leaves no new file.
     // A file has no outage, and no other upstream.
     let server = records.as_ref().filter(|store| {
         !matches!(
@@ -117,6 +116,7 @@ pub fn run(
     });
     let known = server.map(|store| KnownStore::new(store, &proxy.upstream));
     let knows = |fact| known.as_ref().is_some_and(|known| known.has(fact));
+    // After the checks above, so that a start that fails them leaves no new file.
     let database = match open_database(options, choices, Purpose::Run) {
         Err(_) if known.as_ref().is_some_and(KnownStore::has_outage) => {
             has_outage = true;
@@ -125,7 +125,11 @@ pub fn run(
         opened => opened?,
     };
 
-    let service = Service::of_upstream(&proxy.upstream, options.path.as_deref());
+    let service = Service::of_upstream(
+        &proxy.upstream,
+        proxy.listen.port(),
+        options.path.as_deref(),
+    );
     // A store that doesn't answer refuses nothing yet.
     let note = records.as_ref().zip(key_prefix(&rules.settings.config));
     let (note, warning) = match note
@@ -165,6 +169,10 @@ pub fn run(
         accepted: &accepted,
         has_started: knows(Fact::Started),
     };
+    let copy = known
+        .as_ref()
+        .and_then(|known| known.copy(proxy.listen.port()));
+    let note = note.or_else(|| Some(Note::of_copy(std::fs::read_to_string(copy.as_ref()?).ok()?)));
     let mut start = first.choose(rules, note.as_ref())?;
     let awaits_note = warning.is_some().then(|| accepted.clone());
     start.rules.warnings.extend(warning);
@@ -234,6 +242,7 @@ pub fn run(
             options,
             redis,
             service,
+            copy,
             envoy: start.envoy,
             watch: options
                 .path

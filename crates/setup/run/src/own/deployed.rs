@@ -27,13 +27,14 @@ pub struct Replacement {
 /// Reads the store's note for this `output`. It is `Ok(None)` if this machine has no way to a store.
 pub fn read_note(options: &Options<'_>, output: &LastOutput) -> Result<Option<Note>, Error> {
     let store = store::with_login(options.store, output).unwrap_or_default();
-    let protected = output.protected().ok();
-    let prefix = protected
-        .as_ref()
-        .and_then(|protected| key_prefix(&protected.settings.config));
+    let (Some(store), Ok(protected)) = (store, output.protected()) else {
+        return Ok(None);
+    };
+    let config = &protected.settings.config;
+    let service = Service::of_own_envoy(Path::new(&options.settings.name), config);
 
-    let read = |(store, prefix)| Note::read(&store, prefix, None);
-    store.zip(prefix).map(read).transpose()
+    let read = |prefix| Note::read(&store, prefix, Some(&service));
+    key_prefix(config).map(read).transpose()
 }
 
 /// Returns `None` if this `output` may start. Fails if it may not, and nothing can take its place.

@@ -74,8 +74,9 @@ impl Source<'_> {
 
     /// Notes that Envoy has accepted this configuration, at its start or by a reload.
     pub fn follow(&self, serving: &Protected) {
-        if let Self::Own(source) = self {
-            source.served.keep(&serving.file.bytes);
+        match self {
+            Self::BuiltIn(source) => source.keep(serving),
+            Self::Own(source) => source.served.keep(&serving.file.bytes),
         }
     }
 }

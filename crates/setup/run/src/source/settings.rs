@@ -1,6 +1,6 @@
 //! Notices an edit of the settings, and plans the built-in bootstrap with it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use envoy_templates::run::Run;
 use envoy_yaml::File;
@@ -18,6 +18,8 @@ pub struct Settings<'a> {
     /// The settings, as they were at the start.
     pub file: &'a File,
     pub service: Service,
+    /// Where it keeps the settings that were enforced last, for a start during an outage.
+    pub copy: Option<PathBuf>,
     pub options: &'a Options,
     pub redis: Option<&'a Redis>,
     /// What stays the same while Envoy runs.
@@ -54,6 +56,15 @@ impl Settings<'_> {
 
         let envoy = &self.envoy;
         Ok((plan(Bootstrap::BuiltIn { envoy, rules })?, accepted))
+    }
+
+    /// If that fails, such a start has nothing to compare with.
+    pub fn keep(&self, serving: &Protected) {
+        if let Some(copy) = self.copy.as_ref().filter(|_| serving.is_enforcing()) {
+            let draft = copy.with_extension("new");
+            let _ = std::fs::write(&draft, &serving.settings.json)
+                .and_then(|()| std::fs::rename(draft, copy));
+        }
     }
 
     pub fn plan_earlier(&self, serving: &Protected, earlier: Value) -> Option<Protected> {

@@ -10,6 +10,7 @@ use idempotency_protect::journal::Note;
 use idempotency_protect::{Accepted, History, Next, Way, decide, key_prefix};
 
 use super::{Interruption, Supervisor};
+use crate::Error;
 use crate::refusal::{describe_fallback, describe_missing_fallback};
 use crate::source::Source;
 use crate::store::AwaitedNote;
@@ -62,7 +63,11 @@ impl Supervisor<'_> {
                 self.set_has_earlier_settings(true);
                 self.warn(&describe_fallback(&refusals));
             }
-            _ => self.warn(&describe_missing_fallback(&refusals)),
+            // The next start has the note.
+            _ => {
+                self.failure = Some(Error::interrupted(describe_missing_fallback(&refusals)));
+                return Err(Interruption::Signal);
+            }
         }
         Ok(())
     }

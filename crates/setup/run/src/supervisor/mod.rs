@@ -128,6 +128,8 @@ struct Supervisor<'a> {
     keeper: Option<Keeper>,
     /// `None` once the start has been compared with the store's note.
     late_note: Option<LateNote>,
+    /// Why it stops although no signal has come.
+    failure: Option<Error>,
     /// `None` once it has passed.
     login: Option<LoginCheck>,
     narrator: Option<Narrator<'a>>,

@@ -55,6 +55,8 @@ impl Supervisor<'_> {
         };
 
         let text = match outcome {
+            // A fallback has its own words.
+            _ if way == Way::Fallback => return,
             Outcome::Applied => {
                 let state = self.state();
                 return self.reporter.event(Event::Reloaded { file, state });

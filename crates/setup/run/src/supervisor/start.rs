@@ -136,6 +136,7 @@ impl<'a> Supervisor<'a> {
             store_service: launch.store_service,
             keeper: launch.noting.map(Keeper::start),
             late_note: None,
+            failure: None,
             login: launch.login,
             narrator,
             certificate: launch.certificate,

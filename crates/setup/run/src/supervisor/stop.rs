@@ -73,6 +73,7 @@ impl Supervisor<'_> {
             )));
         }
         stopped?;
+        self.failure.take().map_or(Ok(()), Err)?;
 
         self.operators = Operators::default();
         self.store_service = None;
