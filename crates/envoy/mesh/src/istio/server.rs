@@ -88,10 +88,8 @@ impl<'m> Server<'m> {
             .and_then(Node::text)
             .is_some_and(|mode| !mode.ends_with("PASSTHROUGH"));
         let is_https = port.text_field("protocol")?.eq_ignore_ascii_case("HTTPS");
-        let (name, namespace) = (
-            self.gateway.name(),
-            envoy_yaml::namespace(self.gateway.placed()),
-        );
+        let name = self.gateway.name();
+        let namespace = envoy_yaml::namespace(self.gateway.placed());
 
         (is_https && ends_tls).then_some(format!(
             "https.{number}.{}.{name}.{namespace}{bind}",

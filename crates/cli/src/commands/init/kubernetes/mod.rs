@@ -88,10 +88,8 @@ pub fn run(args: &Args, resources: &Path, output: &Output) -> Result<Exit, Failu
         args.file.clone()
     };
     let patch_file = values_file.with_file_name(PATCH);
-    let (values, patch) = (
-        Values { settings, filter }.to_string(),
-        render_patch(args, &site, &pods, registry),
-    );
+    let values = Values { settings, filter }.to_string();
+    let patch = render_patch(args, &site, &pods, registry);
     write_both([(&values_file, &values), (&patch_file, &patch)])?;
 
     output.warn_of(steps::warnings(
@@ -101,10 +99,8 @@ pub fn run(args: &Args, resources: &Path, output: &Output) -> Result<Exit, Failu
         has_own_rule,
     ));
     if output.json {
-        let (file, patch_file) = (
-            values_file.display().to_string(),
-            patch_file.display().to_string(),
-        );
+        let file = values_file.display().to_string();
+        let patch_file = patch_file.display().to_string();
         output.print_json(
             &json!({ "file": file, "yaml": values, "patch_file": patch_file, "patch": patch }),
         );

@@ -59,7 +59,8 @@ pub fn describe(
     files: [&Path; 2],
 ) -> String {
     let [values, patch] = files.map(|file| quoted(&file.to_string_lossy()));
-    let (namespace, name) = (quoted(site.namespace), quoted(site.name));
+    let namespace = quoted(site.namespace);
+    let name = quoted(site.name);
     let kubectl = format!("kubectl -n {namespace}");
 
     let mut lines = vec![format!("wrote {values} and {patch}")];
