@@ -153,7 +153,8 @@ impl Search<'_> {
         let comparable = |protected: &Protected| comparable(&protected.settings.json);
         let Some(new) = comparable(next) else { return };
         let last = history.last_output();
-        let (of_running, of_last) = (running.and_then(comparable), last.and_then(comparable));
+        let of_running = running.and_then(comparable);
+        let of_last = last.and_then(comparable);
 
         let mut known: HashSet<String> = (of_running.iter().chain(&of_last))
             .flat_map(|old| noted::changes(old, &new, Relation::SameProcess))

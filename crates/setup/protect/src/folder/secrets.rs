@@ -23,11 +23,10 @@ pub fn check(source: &str, copied: &str, last: Option<&File>, next: &File) -> Op
         return None;
     }
 
-    let (last, next) = (
-        last.map(File::lossy_text).unwrap_or_default(),
-        next.lossy_text(),
-    );
-    let (shown, private) = (words(&last), words(copied));
+    let last = last.map(File::lossy_text).unwrap_or_default();
+    let next = next.lossy_text();
+    let shown = words(&last);
+    let private = words(copied);
     words(&next)
         .difference(&shown)
         .find(|word| private.contains(*word))?;
