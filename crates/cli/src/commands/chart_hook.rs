@@ -88,36 +88,43 @@ fn compare(args: &Compare, output: &Output) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
 
+    let advice = if args.rollback {
+        advise_on_rollback(args, next.number, release.live.map(|live| live.number))
+    } else {
+        format!(
+            "Undo the change, or make it safe (docs/operate/upgrade.md#changes-that-affect-retries). To accept this one \
+             change, add the line `allowChange: {}` to the values.",
+            judgement.acceptance
+        )
+    };
+    Err(Failure::findings(format!(
+        "nothing was changed, because this revision may be unsafe for retries of earlier requests:\n{}\n{advice}",
+        judgement.verdict.describe_refusals()
+    )))
+}
+
+/// Helm prints the log as one escaped line, so backticks show where a command ends.
+fn advise_on_rollback(args: &Compare, target: u32, live: Option<u32>) -> String {
+    // With a limit, the first rollback could delete the target of the second from Helm's history.
     let roll_back = |number| {
         format!(
-            "helm rollback {} {number} -n {}",
+            "helm rollback {} {number} -n {} --no-hooks --history-max 0",
             args.release, args.namespace
         )
     };
-    let mut lines = vec![
-        "nothing was changed, because this revision may be unsafe for retries of earlier requests:"
-            .to_owned(),
-        judgement.verdict.describe_refusals(),
-    ];
-    if args.rollback {
-        lines.push(format!(
-            "To roll back anyway, run:\n  {} --no-hooks",
-            roll_back(next.number)
-        ));
-        lines.extend(release.live.map(|live| {
-            format!(
-                "Otherwise, end this rollback, which can block later upgrades. This keeps the present settings:\n  {}",
-                roll_back(live.number)
-            )
-        }));
-    } else {
-        lines.push(format!(
-            "Undo the change, or make it safe (docs/operate/upgrade.md#changes-that-affect-retries). To accept this one \
-             change, add this line to the values:\n  allowChange: {}",
-            judgement.acceptance
-        ));
-    }
-    Err(Failure::findings(lines.join("\n")))
+    let accept = roll_back(target);
+    let Some(live) = live else {
+        return format!("To roll back anyway, run `{accept}`.");
+    };
+    let keep = roll_back(live);
+
+    // Helm takes the refused rollback for the cluster's state. It would leave whatever the target
+    // lacks, such as the backstop, which then refuses every payment.
+    format!(
+        "To roll back anyway, run `{keep} && {accept}`. Without its first half, payments can get 503.\n\
+         To keep the present settings, run `{keep}`. Until you run either, this rollback blocks upgrades.\n\
+         If Helm no longer has revision {live}, put in the one that `helm history` shows as deployed."
+    )
 }
 
 /// `None` if the `ConfigMap` doesn't exist.

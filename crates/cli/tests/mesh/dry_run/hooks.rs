@@ -53,7 +53,8 @@ impl Cluster {
         let said = self.upgrade(&change, &[]).unwrap_err();
         assert!(said.contains(code), "{said}");
 
-        change["allowChange"] = json!(said.split("allowChange: ").nth(1).unwrap().trim());
+        change["allowChange"] =
+            json!(advised(&said, "allowChange: ")[0].strip_prefix("allowChange: "));
         change
     }
 
@@ -62,6 +63,12 @@ impl Cluster {
         let mut helm = tool("helm");
         helm.args(line.split_whitespace().skip(1));
         with_hooks(&self.server, helm, "")
+    }
+
+    fn follow(&self, advice: &str) {
+        for line in advice.split("&&") {
+            self.helm(line).unwrap();
+        }
     }
 
     fn filter(&self) -> Value {
@@ -118,12 +125,14 @@ fn by_tenant() -> Value {
     json!({"scope": [{"header": "x-tenant"}]})
 }
 
-/// The lines of a refusal that are commands of Helm.
+/// What a refusal has in backticks, with this beginning.
+fn advised<'a>(said: &'a str, beginning: &str) -> Vec<&'a str> {
+    Vec::from_iter(said.split('`').filter(|text| text.starts_with(beginning)))
+}
+
+/// The command that accepts a refused rollback, and the one that ends it.
 fn commands(said: &str) -> Vec<&str> {
-    let lines = said.lines().map(str::trim);
-    lines
-        .filter(|line| line.starts_with("helm rollback"))
-        .collect()
+    advised(said, "helm rollback")
 }
 
 #[test]
@@ -218,7 +227,7 @@ async fn a_payment_runs_once_through_refused_changes_and_a_lost_table() {
     let [_, keep] = commands(&said)[..] else {
         panic!("{said}")
     };
-    cluster.helm(keep).unwrap();
+    cluster.follow(keep);
     assert!(cluster.pay(&mut site, &key).await.0.is_replay());
 
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
@@ -229,10 +238,7 @@ async fn a_payment_runs_once_through_refused_changes_and_a_lost_table() {
         "{log}"
     );
 
-    let accept = log
-        .split('`')
-        .find(|text| text.starts_with("kubectl"))
-        .unwrap();
+    let accept = advised(&log, "kubectl")[0];
     cluster
         .server
         .kubectl(&Vec::from_iter(accept.split(' ').skip(1)), "")
@@ -290,12 +296,25 @@ fn an_acceptance_holds_for_one_change(cluster: &Cluster) {
 
     let shadow = cluster.accept(in_mode("shadow"), "[changed-coverage]");
     cluster.upgrade(&shadow, &[]).unwrap();
+    let in_shadow_mode = cluster.revision();
     let mut other = by_tenant();
     other["allowChange"] = shadow["allowChange"].clone();
     assert_refused(cluster.upgrade(&other, &[]), "[changed-scope]");
 
     cluster.upgrade(&json!({}), &[]).unwrap();
     assert_refused(cluster.upgrade(&shadow, &[]), "[changed-coverage]");
+
+    an_accepted_rollback_removes_the_backstop(cluster, &in_shadow_mode);
+}
+
+/// A backstop that stayed would answer each payment with 503.
+fn an_accepted_rollback_removes_the_backstop(cluster: &Cluster, in_shadow_mode: &Value) {
+    let has_backstop = || !get(&cluster.server, "envoyfilter/idempotency-backstop").is_null();
+    assert!(has_backstop());
+
+    let rollback = format!("helm rollback idempotency {in_shadow_mode}");
+    cluster.follow(commands(&cluster.helm(&rollback).unwrap_err())[0]);
+    assert!(!has_backstop());
 }
 
 fn one_command_accepts_a_rollback(cluster: &Cluster) {
@@ -309,7 +328,7 @@ fn one_command_accepts_a_rollback(cluster: &Cluster) {
         .helm(&format!("helm rollback idempotency {revision}"))
         .unwrap_err();
     assert_ne!(cluster.filter(), filter);
-    cluster.helm(commands(&said)[0]).unwrap();
+    cluster.follow(commands(&said)[0]);
     assert_eq!(cluster.filter(), filter);
 
     // The acceptance is used up, both in Git and in the revision that has it.
@@ -317,7 +336,7 @@ fn one_command_accepts_a_rollback(cluster: &Cluster) {
     let said = cluster
         .helm(&format!("helm rollback idempotency {changed}"))
         .unwrap_err();
-    cluster.helm(commands(&said)[1]).unwrap();
+    cluster.follow(commands(&said)[1]);
     assert_eq!(cluster.filter(), filter);
 }
 
