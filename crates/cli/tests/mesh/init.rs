@@ -8,7 +8,7 @@ use testkit::files::project;
 use testkit::merge::parse_yaml;
 use testkit::mesh::Role;
 use testkit::scratch::Scratch;
-use testkit::{HeldRequest, Protocol, ask_until_decided};
+use testkit::{HeldRequest, Protocol, ask_until_decided, documents_of};
 
 use crate::dry_run::helm::{CHART, output, tool};
 use crate::release::Release;
@@ -239,11 +239,25 @@ fn the_patch_outlasts_a_payment_and_keeps_what_the_pods_have() {
         pod["spec"]["containers"],
         json!([{"name": "app", "lifecycle": {"preStop": {"sleep": {"seconds": 5}}}}])
     );
+}
 
-    let pod =
-        written(&[&gateway("istio"), HTTP_ROUTE], BY_TOKEN).yaml("pods.yaml")["spec"]["template"]
-            .take();
-    assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], 600);
+#[test]
+fn a_gateway_of_the_gateway_api_gets_its_patch_by_a_config_map() {
+    let folder = written(&[&gateway("istio"), HTTP_ROUTE], BY_TOKEN);
+    let documents = documents_of(folder.0.path().join("pods.yaml").to_str().unwrap());
+    let [map, gateway] = &documents[..] else {
+        panic!("{documents:?}")
+    };
+
+    assert_eq!(
+        gateway["spec"]["infrastructure"]["parametersRef"]["name"],
+        map["metadata"]["name"]
+    );
+    let patch = parse_yaml(map["data"]["deployment"].as_str().unwrap());
+    assert_eq!(
+        patch["spec"]["template"]["spec"]["terminationGracePeriodSeconds"],
+        600
+    );
 }
 
 #[test]

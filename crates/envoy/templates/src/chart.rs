@@ -38,6 +38,21 @@ pub struct PodPatch<'a> {
     pub sleeping: Option<Vec<&'a str>>,
 }
 
+/// What makes istiod apply the patch to a Gateway of the Gateway API. Its `Display` is the YAML.
+#[derive(Template)]
+#[template(path = "chart/gateway-pods.yaml", escape = "none")]
+pub struct GatewayPatch<'a> {
+    pub namespace: &'a str,
+    pub gateway: &'a str,
+    pub pods: PodPatch<'a>,
+}
+
+impl GatewayPatch<'_> {
+    fn config_map(&self) -> String {
+        format!("{}-pods", self.gateway)
+    }
+}
+
 impl PodPatch<'_> {
     fn drain_time(&self) -> Duration {
         let present = self

@@ -10,7 +10,7 @@ use envoy_mesh::istio::{
     DestinationRule, PodSettings, Site, SiteKind, Unclear, UnreadableAnnotation,
 };
 use envoy_mesh::kubernetes::Index;
-use envoy_templates::chart::{PodPatch, Values};
+use envoy_templates::chart::{GatewayPatch, PodPatch, Values};
 use envoy_templates::defaults::Size;
 use envoy_templates::starter::{Caller, Memory, Preamble, RunSetting};
 use envoy_yaml::{File, Node};
@@ -68,7 +68,8 @@ pub fn run(args: &Args, resources: &Path, output: &Output) -> Result<Exit, Failu
     let mut settings = describe_site(&site, registry, args.rules.inline);
     settings.push(database.setting(args)?);
     if has_own_rule {
-        let about = "The proxies close idle connections to these Services first. Remove this if they get a DestinationRule of yours.";
+        let about = "The proxies close idle connections to these Services first. Remove this if a DestinationRule of yours \
+                     applies to them,\nin any namespace, because Istio takes only one.";
         settings.push(RunSetting::new(
             "istio",
             json!({"closeIdleConnections": service_names(&site)}),
@@ -329,7 +330,15 @@ fn render_patch(
         grace_period: pods.grace_period,
         sleeping: (site.kind == SiteKind::Sidecar).then(|| pods.without_pre_stop.clone()),
     };
-    patch.to_string()
+    if site.selector.is_some() {
+        return patch.to_string();
+    }
+    let of_gateway = GatewayPatch {
+        namespace: site.namespace,
+        gateway: site.name,
+        pods: patch,
+    };
+    of_gateway.to_string()
 }
 
 /// Writes both or neither, and replaces no file.

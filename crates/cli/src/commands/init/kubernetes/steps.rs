@@ -10,7 +10,14 @@ use crate::commands::init::{Args, NEEDS_KEYS, describe_prefix};
 
 const IDLE: &str =
     "a payment is blocked if it is sent just as your server closes an idle connection";
-const GUIDE: &str = "docs/deploy/istio.md#3-prepare-the-service";
+const CHART: &str = concat!(
+    "dist/images/envoy-idempotency-",
+    env!("CARGO_PKG_VERSION"),
+    ".tgz"
+);
+/// Holds once istiod has put the patch into the Deployment.
+const HAS_MODULE: &str = r#"'jsonpath={..initContainers[?(@.name=="module")].name}=module'"#;
+const GUIDE: &str = "docs/deploy/istio-gateway.md#6-prepare-the-service";
 
 /// What the two files leave to the user. `rules` may apply to the site's Services.
 pub fn warnings(
@@ -60,7 +67,6 @@ pub fn describe(
 ) -> String {
     let [values, patch] = files.map(|file| quoted(&file.to_string_lossy()));
     let namespace = quoted(site.namespace);
-    let name = quoted(site.name);
     let kubectl = format!("kubectl -n {namespace}");
 
     let mut lines = vec![format!("wrote {values} and {patch}")];
@@ -99,28 +105,24 @@ pub fn describe(
         "next, with the curl command of a test payment in the file `curl`:\n  {kubectl} create secret generic {SECRET}{secret} --from-file=curl"
     ));
 
-    if site.selector.is_some() {
-        for workload in &site.workloads {
-            let workload = quoted(&format!(
-                "{}/{}",
-                workload.resource.kind().to_lowercase(),
-                workload.resource.name()
-            ));
-            lines.push(format!("  {kubectl} patch {workload} --patch-file {patch} && {kubectl} rollout status {workload}"));
-        }
-    } else {
-        let map = quoted(&format!("{}-pods", site.name));
+    if site.selector.is_none() {
         lines.push(format!(
-            "  {kubectl} create configmap {map} --from-file=deployment={patch}"
+            "  kubectl apply --server-side --field-manager idempotency -f {patch}"
         ));
+    }
+    for workload in &site.workloads {
+        let kind = workload.resource.kind().to_lowercase();
+        let workload = quoted(&format!("{kind}/{}", workload.resource.name()));
+        let change = match site.selector {
+            Some(_) => format!("patch {workload} --patch-file {patch}"),
+            None => format!("wait {workload} --for {HAS_MODULE}"),
+        };
         lines.push(format!(
-            "  # If the Gateway has a parametersRef, merge the patch into that ConfigMap instead.\n  \
-             {kubectl} patch gateways.gateway.networking.k8s.io {name} --type merge --patch {}",
-            quoted(&format!(r#"spec: {{ infrastructure: {{ parametersRef: {{ group: "", kind: ConfigMap, name: {map} }} }} }}"#))
+            "  {kubectl} {change} -o name | xargs {kubectl} rollout status"
         ));
     }
 
-    let release = format!("idempotency \"$CHART\" -n {namespace} -f {values}");
+    let release = format!("idempotency {CHART} -n {namespace} -f {values}");
     lines.push(format!(
         "  helm install {release} --set enabled=false --wait"
     ));
