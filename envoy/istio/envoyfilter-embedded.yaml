@@ -1,4 +1,4 @@
-# Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, on its embedded store. docs/deploy/istio.md explains it.
+# Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, on its embedded store. docs/reference/chart.md explains it.
 #
 # For one gateway pod: each pod has its own store, and a retry that reaches another pod runs again, also after a rollout. Use
 # envoyfilter-redis.yaml for several pods.

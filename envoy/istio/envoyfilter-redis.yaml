@@ -1,4 +1,4 @@
-# Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, on a Redis that all its pods share. docs/deploy/istio.md
+# Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, on a Redis that all its pods share. docs/reference/chart.md
 # explains it.
 #
 # Fill in REGISTRY, VERSION and sha256, the address of Redis, the gateway of the VirtualService, and the hosts there and in the rule.

@@ -1,4 +1,4 @@
-# For the sidecar of a service behind a gateway that has the filter. docs/deploy/istio.md explains it.
+# For the sidecar of a service behind a gateway that has the filter. docs/deploy/istio-gateway.md explains it.
 #
 # Fill in the namespace and the labels of the service's pods.
 #

@@ -1,5 +1,5 @@
 # Istio 1.30 or newer: the filter at the ingress gateway, by TrafficExtensions (alpha), which supersede WasmPlugins.
-# docs/deploy/istio.md explains it.
+# docs/reference/chart.md explains it.
 #
 # The module is loaded twice. This resource can't set allow_on_headers_stop_iteration, so the filter gets the request's body from a
 # reader in front of it. Without the reader, covered requests are refused.

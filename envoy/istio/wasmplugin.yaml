@@ -1,4 +1,4 @@
-# Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, by WasmPlugins. docs/deploy/istio.md explains it.
+# Istio 1.28 or newer (Envoy 1.36): the filter at the ingress gateway, by WasmPlugins. docs/reference/chart.md explains it.
 #
 # The module is loaded twice. This resource can't set allow_on_headers_stop_iteration, so the filter gets the request's body from a
 # reader in front of it. Without the reader, covered requests are refused.

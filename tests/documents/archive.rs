@@ -10,7 +10,6 @@ fn the_archive_has_each_file_that_a_guide_installs_or_copies() {
     let archive = write_manual();
     let guides = [
         "deploy/envoy-gateway.md",
-        "deploy/istio.md",
         "deploy/run.md",
         "operate/restart.md",
         "reference/run.md",

@@ -40,14 +40,15 @@ fn check_targets_and_subcommands(
     here: &str,
 ) -> usize {
     let mut count = 0;
-    for pair in words.windows(2) {
+    for (at, pair) in words.windows(2).enumerate() {
         if pair[0] == "make" && !pair[1].contains('=') {
             assert!(targets.contains(pair[1]), "{here}: no target");
             count += 1;
         }
         let program = pair[0].rsplit('/').next().unwrap();
-        // In Redis's `ACL SETUSER idempotency`, the word is a user's name.
-        let is_command = program == "idempotency" && !words.contains(&"SETUSER");
+        // After these, the word names a user of Redis, or a release of Helm.
+        let is_name = matches!(words[..at], [.., "SETUSER" | "install" | "upgrade"]);
+        let is_command = program == "idempotency" && !is_name;
         if is_command && pair[1].starts_with(|c: char| c.is_ascii_lowercase()) {
             assert!(
                 command.contains(pair[1]),

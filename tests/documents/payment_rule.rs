@@ -1,5 +1,5 @@
-//! The Helm chart's examples `payments-TARGET.yaml`, which the guides copy, agree with the rule in
-//! the first YAML block of `docs/reference/keys.md`.
+//! The values that the guide for Envoy Gateway copies agree with the rule in the first YAML block of
+//! `docs/reference/keys.md`.
 
 use serde_json::{Value, json};
 use testkit::files::read;
@@ -7,10 +7,7 @@ use testkit::merge::parse_yaml;
 
 use crate::page::Page;
 
-const EXAMPLES: &str = "deploy/helm/envoy-idempotency/examples";
-const TARGETS: [&str; 4] = ["gateway", "sidecar", "waypoint", "envoy-gateway"];
-/// docs/reference/chart.md says why the other examples don't wait for the service.
-const WAITING_TARGETS: [&str; 2] = ["waypoint", "envoy-gateway"];
+const VALUES: &str = "deploy/helm/envoy-idempotency/examples/payments-envoy-gateway.yaml";
 
 #[test]
 fn the_guides_values_have_the_rule_for_payments_in_shadow_mode() {
@@ -23,23 +20,15 @@ fn the_guides_values_have_the_rule_for_payments_in_shadow_mode() {
         "labels": labels,
         "fingerprint": rule["fingerprint"],
         "failed_ttl": rule["failed_ttl"],
+        "wait_for_service": "10s",
         "mode": "shadow",
     });
 
-    for target in TARGETS {
-        let source = format!("{EXAMPLES}/payments-{target}.yaml");
-        let values = parse_yaml(&read(&source));
-
-        let mut defaults = defaults.clone();
-        if WAITING_TARGETS.contains(&target) {
-            defaults["wait_for_service"] = json!("10s");
-        }
-
-        assert_eq!(values["paths"], json!([prefix]), "{source}");
-        assert_eq!(values["scope"], rule["scope"], "{source}");
-        assert_eq!(values["filter"]["defaults"], defaults, "{source}");
-        assert_eq!(values["detached"], true, "{source}");
-    }
+    let values = parse_yaml(&read(VALUES));
+    assert_eq!(values["paths"], json!([prefix]));
+    assert_eq!(values["scope"], rule["scope"]);
+    assert_eq!(values["filter"]["defaults"], defaults);
+    assert_eq!(values["detached"], true);
 }
 
 /// A setting that the rule gains must go into the values, unless the chart sets it.

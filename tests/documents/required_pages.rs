@@ -3,6 +3,8 @@
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use testkit::files::read;
 
+use crate::page::Page;
+
 const SHARED_PAGES: [&str; 8] = [
     "README.md",
     "docs/start/concepts.md",
@@ -13,9 +15,19 @@ const SHARED_PAGES: [&str; 8] = [
     "docs/guides/clients.md",
     "docs/operate/monitor.md",
 ];
-const SETUP_GUIDES: [&[&str]; 3] = [
+const SIDECARS: &str = "docs/deploy/istio.md";
+const SETUP_GUIDES: [&[&str]; 4] = [
     &["docs/deploy/envoy.md"],
-    &["docs/deploy/istio.md", "docs/deploy/kubernetes.md"],
+    &[
+        SIDECARS,
+        "docs/deploy/istio-gateway.md",
+        "docs/deploy/kubernetes.md",
+    ],
+    &[
+        SIDECARS,
+        "docs/deploy/istio-waypoint.md",
+        "docs/deploy/kubernetes.md",
+    ],
     &["docs/deploy/envoy-gateway.md", "docs/deploy/kubernetes.md"],
 ];
 const MAX_WORDS: usize = 7000;
@@ -32,6 +44,17 @@ fn each_setup_requires_at_most_7000_words() {
             "{words} words with {guide:?}: move a whole topic to the reference, and don't squeeze sentences"
         );
     }
+}
+
+#[test]
+fn sidecars_need_at_most_ten_commands() {
+    let script = String::from_iter(Page::parse(SIDECARS).code.into_iter().map(|(_, code)| code));
+    // A pipe is one command.
+    let script = script.replace("\\\n", "").replace("|\n", "|");
+    let commands = Vec::from_iter(script.lines());
+
+    assert!(commands.len() <= 10, "{commands:#?}");
+    assert!(commands.last().unwrap().starts_with("helm test"));
 }
 
 #[expect(

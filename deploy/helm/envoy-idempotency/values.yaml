@@ -1,5 +1,5 @@
 # Install the chart in the namespace of what it protects: the gateway, the workload, the services, or with `routes` the routes.
-# examples/ has a working file for each target.
+# For Istio, `idempotency init --kubernetes` writes these values. examples/ has the smallest file for each target.
 
 # istio-gateway, istio-sidecar, istio-waypoint or envoy-gateway.
 target: ""

@@ -36,10 +36,8 @@ macro_rules! pages {
 pages! {
     quick_start: "docs/start/quick-start.md",
     encryption: "docs/reference/security.md",
-    envoy_gateway: "docs/deploy/kubernetes.md" with "envoy-gateway",
     envoy_on_redis: "docs/deploy/envoy.md" with "own" "redis" "own-redis",
     envoy_on_postgres: "docs/deploy/envoy.md" with "own" "postgres" "own-postgres",
-    istio: "docs/deploy/kubernetes.md" with "istio",
     prepare: "docs/deploy/prepare.md" with "postgres",
     redis: "docs/deploy/redis.md",
     run: "docs/deploy/envoy.md" with "upstream" "postgres",

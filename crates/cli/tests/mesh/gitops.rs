@@ -12,7 +12,7 @@ use testkit::mesh_site::payment;
 use testkit::scratch::Scratch;
 use testkit::{Protocol, ask, deep_merge, unique_key};
 
-use crate::dry_run::helm::{CHART, TARGETS, assert_refused, example, output, tool};
+use crate::dry_run::helm::{CHART, TARGETS, assert_refused, example_on_redis, output, tool};
 use crate::release::Release;
 
 pub struct Repository {
@@ -25,8 +25,11 @@ impl Repository {
     pub fn new(target: &str, values: &Value) -> Self {
         let mut repository = Self {
             folder: Scratch::new(),
-            values: parse_yaml(&read(example(target))),
+            values: json!({}),
         };
+        for file in example_on_redis(target) {
+            deep_merge(&mut repository.values, &parse_yaml(&read(file)));
+        }
 
         repository.run("git init --quiet").unwrap();
         repository.commit(values);

@@ -46,6 +46,24 @@ const CHANGES: &[Change] = &[
         facts: ".detached is false",
         reason: "with that default, each client that timed out was blocked, and another default could cut off payments",
     },
+    Change {
+        releases: &["0.12.0"],
+        fixtures: &["project"],
+        facts: "deploy/helm/envoy-idempotency/examples/payments-gateway.yaml",
+        reason: "`init --kubernetes` writes these values, with the names of the user's cluster",
+    },
+    Change {
+        releases: &["0.12.0"],
+        fixtures: &["project"],
+        facts: "deploy/helm/envoy-idempotency/examples/payments-sidecar.yaml",
+        reason: "`init --kubernetes` writes these values, with the names of the user's cluster",
+    },
+    Change {
+        releases: &["0.12.0"],
+        fixtures: &["project"],
+        facts: "deploy/helm/envoy-idempotency/examples/payments-waypoint.yaml",
+        reason: "`init --kubernetes` writes these values, with the names of the user's cluster",
+    },
 ];
 
 /// Asserts that [`CHANGES`] names exactly the facts that a fixture has `lost`.

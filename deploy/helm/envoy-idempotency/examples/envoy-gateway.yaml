@@ -9,7 +9,7 @@ allowWarnings: [ scope-forgeable ]
 # The first listener of each port, as NAMESPACE/GATEWAY/LISTENER.
 envoyGateway: { backstop: [ default/eg/http ] }
 detached: false    # with true, the retry of a client that has left gets the response
-redis:
-  url: rediss://redis.example.com:6379
-  passwordSecret: { name: redis }
+postgres:
+  url: postgres://idempotency@db.example.com/payments
+  passwordSecret: { name: idempotency }
 store: { tokenSecret: { name: idempotency-store } }

@@ -10,6 +10,6 @@ scope: [ { header: x-account-id } ]
 # Only if your authentication overwrites that header.
 allowWarnings: [ scope-forgeable ]
 detached: false    # with true, the retry of a client that has left gets the response
-redis:
-  url: rediss://redis.example.com:6379
-  passwordSecret: { name: redis }
+postgres:
+  url: postgres://idempotency@db.example.com/payments
+  passwordSecret: { name: idempotency }

@@ -87,7 +87,7 @@ fn a_scope_that_no_client_can_forge_needs_no_acceptance() {
 #[test]
 fn each_example_passes_a_first_install() {
     let examples = files(format!("{CHART}/examples"), "yaml");
-    assert!(examples.len() >= 8, "{examples:?}");
+    assert!(examples.len() >= 5, "{examples:?}");
 
     for example in examples {
         let mut helm = tool("helm");

@@ -1,7 +1,7 @@
 //! Runs Helm on the chart.
 //!
 //! Each target (kind of proxy) has a values file in the chart's `examples/`, which covers
-//! `/payments` and keeps the records in Redis.
+//! `/payments`. These tests move its records to Redis.
 
 use std::io::{Seek, Write};
 use std::path::PathBuf;
@@ -51,11 +51,17 @@ pub fn documents(target: &str, values: &str) -> Vec<Value> {
 pub fn helm(action: &str, target: &str) -> Command {
     let mut command = tool("helm");
     command.args([action, "idempotency"]).arg(project(CHART));
+    for file in example_on_redis(target) {
+        command.arg("--values").arg(file);
+    }
+    command.args(["--values", "-"]);
     command
-        .arg("--values")
-        .arg(example(target))
-        .args(["--values", "-"]);
-    command
+}
+
+/// The files of values, in their order.
+pub fn example_on_redis(target: &str) -> [PathBuf; 2] {
+    let on_redis = project("crates/cli/tests/mesh/dry_run/on-redis.yaml");
+    [example(target), on_redis]
 }
 
 pub fn example(target: &str) -> PathBuf {

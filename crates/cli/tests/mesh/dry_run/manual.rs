@@ -5,7 +5,7 @@ use testkit::files::{project, read};
 use testkit::merge::parse_yaml;
 use testkit::mesh::Role;
 
-use super::helm::{CHART, TARGETS, output, render, resources, tool};
+use super::helm::{CHART, TARGETS, example, output, render, resources, tool};
 use super::routes::server_with_cluster;
 use super::values::validated;
 use crate::gitops::{Repository, pipeline_step};
@@ -126,17 +126,23 @@ fn yaml_blocks(text: &str) -> Vec<&str> {
 #[test]
 fn no_block_that_is_appended_to_the_guides_values_drops_their_key_prefix() {
     let mut rendered_blocks = 0;
+    let values = read(format!("{CHART}/examples/payments-envoy-gateway.yaml"));
+    let key_prefix = parse_yaml(&values)["filter"]["store"]["redis"]["key_prefix"].take();
 
-    for (page, target) in [
-        ("docs/reference/chart.md", "gateway"),
-        ("docs/deploy/istio.md", "gateway"),
-        ("docs/deploy/envoy-gateway.md", "envoy-gateway"),
-        ("docs/deploy/kubernetes.md", "gateway"),
+    for page in [
+        "docs/reference/chart.md",
+        "docs/deploy/envoy-gateway.md",
+        "docs/deploy/kubernetes.md",
     ] {
-        let values = read(format!("{CHART}/examples/payments-{target}.yaml"));
-        let key_prefix = parse_yaml(&values)["filter"]["store"]["redis"]["key_prefix"].take();
-
         for block in yaml_blocks(&read(page)) {
+            let values = if block.contains("\nistio:") {
+                read(example("istio-gateway"))
+                    + &format!(
+                        "filter: {{ store: {{ redis: {{ key_prefix: {key_prefix} }} }} }}\nrouteTable: http.80\ndetached: true\n"
+                    )
+            } else {
+                values.clone()
+            };
             let mut helm = tool("helm");
             helm.args(["template", "idempotency", "--values", "-"])
                 .arg(project(CHART));

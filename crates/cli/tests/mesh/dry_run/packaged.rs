@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use testkit::files::project;
 
-use super::helm::{CHART, assert_refused, example, output, tool};
+use super::helm::{CHART, assert_refused, example_on_redis, output, tool};
 use super::routes::server_with_cluster;
 
 const PACKAGE: &str = "import pathlib, sys, dist_chart
@@ -31,7 +31,9 @@ fn a_route_that_retries_is_refused_only_if_the_rules_trust_its_retries() {
     let install = |values: Value| {
         let mut helm = server.connected(tool("helm"));
         helm.args(["template", "idempotency"]).arg(&archive);
-        helm.arg("--values").arg(example("envoy-gateway"));
+        for file in example_on_redis("envoy-gateway") {
+            helm.arg("--values").arg(file);
+        }
         helm.args(["--values", "-", "--dry-run=server"]);
         output(&mut helm, &values.to_string())
     };
