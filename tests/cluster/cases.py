@@ -24,8 +24,9 @@ HELD_CONNECTIONS = 20
 WITH_SLOW = [*QUICK * 2, {"delay": 3}]
 STORE = "deployment/idempotency-store"
 WITH_GRPC = "--set filter.defaults.grpc=protect"
-# The guides' values that replace a default of the chart, each with its indented lines.
-OPTIONAL_VALUES = r"(?m)^(detached:|routeTable:|filter:|module:\n  url:).*\n([ -].*\n)*"
+# The guides' settings that need `detached`, each with the lines of its list.
+OF_DETACHED = r"(?m)^ *(routeTable|execution|respond_timeout|in_flight|wait_timeout|wait_for_service):.*\n(-.*\n)*"
+WITH_ORDER = '''--set-json 'filter.defaults.labels=["method", "path", "key", {"name": "order", "from": {"body": "/order_id"}}]' '''
 
 
 class Cases(Losses, Restarts):
@@ -87,10 +88,11 @@ class Cases(Losses, Restarts):
         expect([(answer["status"], answer["runs"]) for answer in failed] == [(503, 1)] * 4, f"{case}, a payment that fails: {failed}")
         self.report(case, "with retries on the route, 4 that fail ran 1")
 
-    def check_default_values(self, retrying_route, settle=lambda: None):
+    def check_inline_values(self, retrying_route, settle=lambda: None):
         """`retrying_route` is a context in which the route retries a 500 twice. Afterwards the release has the guide's values again."""
         guide_values = (self.shell.folder / "values.yaml").read_text()
-        self.shell.write("values.yaml", re.sub(OPTIONAL_VALUES, "", guide_values))
+        self.edit_values(OF_DETACHED, "")
+        self.edit_values("detached: true", "detached: false")
         self.run(self.upgrade())
         settle()
         self.run("helm test idempotency --logs")
@@ -101,16 +103,16 @@ class Cases(Losses, Restarts):
             # This renders as a first install, which must accept the route.
             self.run('helm template idempotency "$CHART" -f values.yaml --dry-run=server')
             for _ in range(8):
-                self.check_failed_payment("with the default values")
+                self.check_failed_payment("without `detached`")
         self.await_no_retries()
-        self.report("the chart's default values, and a route that retries", "8 x 500 and then 424, ran 1; uncovered requests ran 3")
+        self.report("inline payments, and a route that retries", "8 x 500 and then 424, ran 1; uncovered requests ran 3")
 
         self.shell.write("values.yaml", guide_values)
         self.run(self.upgrade())
         settle()
 
     def check_failed_payment(self, case):
-        key = uuid.uuid4().hex
+        key = str(uuid.uuid4())
         answers = [self.send("/payments?status=500", key=key) for _ in range(2)]
         expect([(it["status"], it["runs"]) for it in answers] == [(500, 1), (424, 1)], f"a failed handler {case}: {answers}")
 
@@ -155,9 +157,9 @@ class Cases(Losses, Restarts):
             return self.ask("call", url=f"{url}/payments.v1.Payments/Pay", host=host or self.host, key=key, **more)
 
         until("the proxies protect calls", lambda: all(call(MALFORMED_KEY, delay=0)["status"] == "3" for _ in range(8)))
-        until("a call passes", lambda: all(call(uuid.uuid4().hex, delay=0)["status"] == "0" for _ in range(8)))
+        until("a call passes", lambda: all(call(str(uuid.uuid4()), delay=0)["status"] == "0" for _ in range(8)))
         for _ in range(5):
-            key = uuid.uuid4().hex
+            key = str(uuid.uuid4())
             answers = [call(key, delay=2, timeout=timeout) for timeout in (1, 10, 10)]
             expect([it["status"] for it in answers] == [None, "0", "0"] and answers[2]["runs"] == 1, f"gRPC: {answers}")
             expect(answers[1]["body"] and answers[1]["body"] == answers[2]["body"], f"gRPC: {answers}")
@@ -174,7 +176,8 @@ class Cases(Losses, Restarts):
         self.run(f"kubectl delete {pod} --grace-period 1; kubectl rollout status {STORE}")
 
     def check_on_call(self):
-        request = {"path": "/payments?status=500", "key": uuid.uuid4().hex, "body": '{"order_id": "ORD-42"}'}
+        self.run(f"{self.upgrade(WITH_ORDER)}; helm test idempotency")
+        request = {"path": "/payments?status=500", "key": str(uuid.uuid4()), "body": '{"order_id": "ORD-42"}'}
         expect([self.send(**request)["status"] for _ in range(2)] == [500, 424], "the failed payment gave no 424")
         find, resolve, console = (self.guide(name, "operate/resolve.md") for name in ["find", "resolve", "console"])
         expect(self.run(find.replace("ORD-42", request["key"])).split()[0] == self.run(find).split()[0], "the key and the order name other records")
@@ -218,15 +221,20 @@ class Cases(Losses, Restarts):
         expect(set(statuses) <= {201, 503}, f"after the uninstall: {statuses}")
         return statuses == [201] * 10
 
+    def released_values(self, name, page=None):
+        return self.guide(name, page, RELEASED).replace("mode: shadow", "mode: enforce")
+
     def check_update(self, values, upgrade, roll_back_module, settle=lambda: None):
         """Installs 0.12.0 with its `values`, calls `upgrade`, and rolls back the module and then the store. No payment may be lost."""
         self.shell.write("values.yaml", values)
+        # A release of 0.12.0 has none.
+        self.run("kubectl delete configmap idempotency-enforced")
         released = f"--set registry={self.settings.registry}/released"
         self.run(f"helm install idempotency {self.settings.released_chart} -f values.yaml {released} --set enabled=false --wait")
         settle()
         self.run(self.upgrade(released, self.settings.released_chart))
         self.await_filter()
-        key = uuid.uuid4().hex
+        key = str(uuid.uuid4())
         first = self.send(key=key)
 
         def still_replays():

@@ -5,11 +5,11 @@ import json
 import shlex
 import uuid
 
-from cases import RELEASED, WITH_GRPC
+from cases import WITH_GRPC
 from namespace import CHART_PAGE, NOT_PORTABLE, PAID
 from operations import NAME, Operations
 from recoveries import CONTROLLER, SYSTEM
-from shadow import Shadow
+from revisions import Revisions
 from shell import expect, until
 
 TEAM_HOST = "team.example.com"
@@ -46,21 +46,16 @@ spec:
 MARKING_LUA = {"type": "Inline", "inline": 'function envoy_on_response(handle) handle:headers():add("x-policy", "applies") end'}
 
 
-class EnvoyGateway(Operations, Shadow):
+class EnvoyGateway(Operations, Revisions):
     page = "deploy/envoy-gateway.md"
     control_plane = "envoy-gateway"
     metrics_port = 19001
     idle_policy = "backendtrafficpolicy payments"
     idle_timeout_path = "/spec/timeout"
-
-    def check_only_restarts(self):
-        self.create_gateway()
-        self.install()
-        self.check_restarts()
+    scope_value = "scope"
+    more_paths = "{/payments,/refunds}"
 
     def check(self):
-        self.create_gateway()
-        self.install()
         self.check_without_shadow_mode()
         self.check_policy_status("envoyextensionpolicy")
         self.check_policy_status("clienttrafficpolicy")
@@ -96,7 +91,7 @@ class EnvoyGateway(Operations, Shadow):
         self.check_module_change()
         self.check_grpc_and_named_routes()
         # A pod that the removal's restart stops during its start would hang for its whole grace period, so the proxies must settle.
-        self.check_default_values(self.applied(RETRY_ON_5XX), lambda: self.settle(self.proxies(), SYSTEM))
+        self.check_inline_values(self.applied(RETRY_ON_5XX), lambda: self.settle(self.proxies(), SYSTEM))
         self.check_removal(self.guide("restart"))
         self.check_update_in_two_steps()
         self.check_backstop_without_patches()
@@ -146,13 +141,16 @@ class EnvoyGateway(Operations, Shadow):
     def registry_values(self):
         return "module: { caSecret: registry }\n" if self.settings.registry_ca else ""
 
-    def install(self):
+    def follow_guide(self):
+        self.create_gateway()
         if self.settings.registry_ca:
             self.run(f"kubectl create secret generic registry --from-file=ca.crt={shlex.quote(self.settings.registry_ca)}")
         self.shell.write("values.yaml", self.guide("values") + self.registry_values())
+        self.edit_values(r"\npostgres:.*", "\npostgres:\n  caSecret: database")
 
-        notes = self.run(self.guide("secrets") + self.own_step("install"))
-        printed = self.check_from_shadow_mode(notes, self.proxies(), SYSTEM, self.own_step("test"))
+        notes = self.run(self.guide("secrets") + self.guide("install") + self.guide("test-request"))
+        printed = self.check_from_shadow_mode(notes, self.proxies(), SYSTEM)
+        self.check_detached(self.url, "the guide's values")
         for value in ["routeTable", "envoyGateway.backstop"]:
             advice = printed.partition(f"add to `{value}`:")[2].split("\n\n")[0]
             expect(self.table("unlisted") in advice, f"the notes don't name the listener that {value} lacks: {printed}")
@@ -211,7 +209,7 @@ class EnvoyGateway(Operations, Shadow):
         self.shell.apply(policy)
         until("the policy applies", lambda: applies() == {True})
 
-        key = uuid.uuid4().hex
+        key = str(uuid.uuid4())
         answers = [self.send(key=key) for _ in range(2)]
         checked = self.shell.attempt('helm template idempotency "$CHART" -f values.yaml --dry-run=server')
         self.run("kubectl delete -f -", policy)
@@ -255,7 +253,7 @@ class EnvoyGateway(Operations, Shadow):
         """Authentication sets a header that leads to another route."""
         self.apply("late-header.yaml")
         until("the policy applies", lambda: all(self.send(method="GET")["status"] == 401 for _ in range(8)))
-        request = {"key": uuid.uuid4().hex, "headers": {"x-api-key": "of-gold"}}
+        request = {"key": str(uuid.uuid4()), "headers": {"x-api-key": "of-gold"}}
         answers = [self.send(**request) for _ in range(2)]
         expect([(it["status"], it["runs"]) for it in answers] == [(503, 0)] * 2, f"a changed route: {answers}")
         self.report("a header of authentication leads to another route", "503, ran 0")
@@ -263,7 +261,7 @@ class EnvoyGateway(Operations, Shadow):
         until("the policy is gone", lambda: all(self.send()["status"] == 201 for _ in range(8)))
 
     def check_only_pod_is_replaced(self):
-        self.run(self.service_step("idle-timeout") + self.service_step("routing-type", CHART_PAGE))
+        self.run(self.guide("idle-timeout") + self.guide("routing-type", CHART_PAGE))
 
         # The cluster IP leads to a stopping pod while there is no other. So only a start after its end makes payments wait.
         case = "the service's only pod is replaced, with routingType: Service, and no client retries"
@@ -294,13 +292,13 @@ class EnvoyGateway(Operations, Shadow):
             self.settle(self.proxies(), SYSTEM)
 
         def upgrade():
-            self.run(self.upgrade(f"--set module.repository=released/envoy-idempotency,module.digest={self.settings.released_module}"))
-            self.run(self.upgrade())
+            self.run(self.plain_upgrade(f"--set module.repository=released/envoy-idempotency,module.digest={self.settings.released_module}"))
+            self.run(self.plain_upgrade())
 
         def roll_back_module():
             self.run("helm rollback idempotency 3 --wait")
 
-        self.check_update(self.enforcing_values("values", RELEASED) + self.registry_values(), upgrade, roll_back_module, settle)
+        self.check_update(self.released_values("values") + self.registry_values(), upgrade, roll_back_module, settle)
 
     def check_backstop_without_patches(self):
         with self.controller_with(self.controller_settings().replace("enableEnvoyPatchPolicy: true", "enableEnvoyPatchPolicy: false")):

@@ -18,20 +18,18 @@ class IdleConnections(Namespace):
     # The resource that the guide creates, and the place of the timeout in it.
     idle_policy = ""
     idle_timeout_path = ""
-    # The page with the patch for an existing resource, if that is not the guide.
-    idle_patch_page = None
 
     @contextlib.contextmanager
     def idle_timeout(self):
         """Tries both forms of the guide's step, and leaves the timeout set for the caller."""
         self.check_idle_payments("without the guide's timeout", is_safe=False)
-        self.run(self.service_step("idle-timeout"))
+        self.run(self.guide("idle-timeout"))
         self.check_idle_payments("with the guide's new policy", is_safe=True)
 
         removal = f'[ {{ "op": "remove", "path": "{self.idle_timeout_path}" }} ]'
         self.run(f"kubectl patch {self.idle_policy} --type json --patch-file /dev/stdin", removal)
         self.check_idle_payments("with a policy that lacks the timeout", is_safe=False)
-        self.run(self.service_step("add-idle-timeout", self.idle_patch_page))
+        self.run(self.guide("add-idle-timeout"))
         self.check_idle_payments("with the guide's patch of that policy", is_safe=True)
 
         yield
@@ -57,7 +55,7 @@ class IdleConnections(Namespace):
 
         ends = []
         for _ in range(PAYMENTS_PER_ROUND):
-            payment = {"path": f"/payments?keepAlive={KEEP_ALIVE_SECONDS}", "key": uuid.uuid4().hex}
+            payment = {"path": f"/payments?keepAlive={KEEP_ALIVE_SECONDS}", "key": str(uuid.uuid4())}
             self.send(**payment)
             ends.append("{status}, ran {runs}".format(**self.send(**payment)))
         return ends

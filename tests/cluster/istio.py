@@ -5,11 +5,13 @@ import json
 import re
 import uuid
 
-from cases import RELEASED, STORE, WITH_GRPC
-from namespace import CHART_PAGE, NOT_PORTABLE, QUICK
-from shell import block, expect, until
+from cases import STORE, WITH_GRPC
+from namespace import CHART_PAGE, NOT_PORTABLE, QUICK, SIDECAR_PAGE
+from shadow import FROM_SHADOW_MODE
+from shell import ROOT, expect, until
 from stale import Stale
 
+WAYPOINT_PAGE = "deploy/istio-waypoint.md"
 SHORT_TRIES = '[ { "op": "replace", "path": "/spec/http/0/retries/perTryTimeout", "value": "1s" } ]'
 COPIED_STATUSES = "--set-json filter.defaults.release_statuses=[401,407,408,421,425,429,501,503]"
 LATER_FILTER = """
@@ -97,54 +99,69 @@ spec:
 
 
 class Istio(Stale):
-    page = "deploy/istio.md"
+    page = SIDECAR_PAGE
     control_plane = "istio"
     metrics_port = 15090
     idle_policy = "destinationrule payments"
     idle_timeout_path = "/spec/trafficPolicy"
-    idle_patch_page = CHART_PAGE
-    patch_block = "patch"
+    # Other pages than the target's own guide, for its Secret and its patch.
+    secret_page = None
+    patch_page = None
 
-    def follow_guide(self, values, pods):
-        self.install(values, pods)
+    def prepare(self):
+        """Creates what the guide takes for granted, and takes its steps that have no part in the others."""
+
+    def follow_guide(self):
+        self.prepare()
+        self.run(self.guide("push", SIDECAR_PAGE).replace("make images\n", ""))
+        self.run(self.guide("init"))
+        # A node may have an earlier build under the same tag.
+        self.patch_pods(f"{self.settings.registry}/envoy-idempotency-command@{self.settings.command}")
+        self.run(self.guide("secret", self.secret_page))
+
+        with self.older_connections(), self.load("the guide's install", QUICK, also=FROM_SHADOW_MODE):
+            printed = self.run(self.guide("install", SIDECAR_PAGE))
+        self.check_printed(printed)
+        self.check_detached(self.url, "the guide's values")
+
+        self.edit_values("\n  defaults:\n", "\n  defaults:\n    mode: shadow\n")
+        self.check_from_shadow_mode(self.run(self.upgrade()), self.proxies, self.namespace)
         self.check_stale_proxy()
+
+    def patch_pods(self, image):
+        patch = (self.shell.folder / "pods.yaml").read_text()
+        self.shell.write("pods.yaml", re.sub(r"image: \S+", f"image: {image}", patch))
+        self.run(self.guide("patch", self.patch_page))
+        until("the pods have the patch", lambda: image in self.run(f"kubectl get {self.proxies} -o json"))
+
+    def check_without_filter(self):
         self.check_without_shadow_mode()
         self.check_backstop("WasmPlugin/idempotency")
 
-    def install(self, values, pods):
-        """The arguments name blocks of the guide. Those of `pods` write the patch and set the guide's variables."""
-        self.shell.write("values.yaml", self.guide(values))
-        without_secrets = "--set redis.passwordSecret.name= --set postgres.passwordSecret.name="
-        notes = self.run(f'helm install idempotency "$CHART" -f values.yaml --set module.url= {without_secrets} --dry-run=server')
-        expect(self.has_sidecars or "drains for only 5 seconds" in notes, "the install doesn't warn of Istio's default drain")
-
-        prepare = "".join(self.guide(name) for name in pods)
-        self.run(prepare + self.guide(self.patch_block))
-        self.settle(self.proxies)
-        notes = self.run(prepare + self.own_step("install"))
-        self.check_from_shadow_mode(notes, self.proxies, self.namespace, prepare + self.own_step("restart") + self.own_step("test"))
-
     def remove(self):
-        self.check_removal(f"PROXIES={self.proxies}\n" + self.own_step("restart"))
+        self.check_removal(f"kubectl rollout restart {self.proxies}; kubectl rollout status {self.proxies}")
 
-    def check_update_with_old_pods(self, values, pods):
-        """The chart changes while the pods load the module of 0.12.0. The arguments name blocks of the guide."""
+    def check_update_with_old_pods(self, values):
+        """The chart changes while the pods load the module of 0.12.0. `values` names a block of that release's guide."""
         settings = self.settings
-        new_pods = "".join(self.guide(name) for name in [*pods, self.patch_block])
-        old_pods = new_pods.replace(f"{settings.registry}/", f"{settings.registry}/released/")
-        old_pods = old_pods.replace(settings.command, settings.released_command).replace(settings.module, settings.released_module)
+        request = f"curl {self.url}/payments -k -H 'host: {self.host}' -H 'x-account-id: alice' --json {{}}"
+        self.run(f'kubectl create secret generic redis --from-file=password; kubectl create secret generic test-request --from-literal=curl="{request}"')
 
-        def replace_pods(script):
-            self.run(script)
+        def replace_pods(repository, digest):
+            self.patch_pods(f"{repository}/envoy-idempotency-command@{digest}")
             self.settle(self.proxies)
 
-        def upgrade():
-            self.run(self.upgrade())
-            self.settle(STORE)
-            replace_pods(new_pods)
+        def roll_back_module():
+            replace_pods(f"{settings.registry}/released", settings.released_command)
 
-        replace_pods(old_pods)
-        self.check_update(self.enforcing_values(values, RELEASED), upgrade, lambda: replace_pods(old_pods))
+        def upgrade():
+            self.run(self.plain_upgrade())
+            self.settle(STORE)
+            replace_pods(settings.registry, settings.command)
+
+        roll_back_module()
+        # That manual names this file for pods with an init container.
+        self.check_update(self.released_values(values, SIDECAR_PAGE).replace("plugin.wasm", "idempotency.wasm"), upgrade, roll_back_module)
 
     def check_log(self, answer):
         request_id = json.loads(answer["body"])["headers"]["x-request-id"]
@@ -169,10 +186,11 @@ class Sidecar(Istio):
     proxies = "deployment/payments"
     host = "payments"
 
-    def check(self):
+    def prepare(self):
         self.url = "http://payments:8080"
-        self.names["NS=default"] = f"NS={self.namespace}"
-        self.follow_guide("sidecar-values", ["sidecar-pods"])
+
+    def check(self):
+        self.check_without_filter()
         self.check_refusal(f"Service {self.namespace}/undeclared", manifests=UNDECLARED_PORT)
         self.check_refusal(f"EnvoyFilter {self.namespace}/audit", manifests=LATER_FILTER)
         self.check_failed_job("release_statuses that list 503 and 408", COPIED_STATUSES, "slow-release")
@@ -190,9 +208,9 @@ class Sidecar(Istio):
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc("http://payments:8082")
         self.check_module_change(WITH_GRPC)
-        self.check_default_values(self.applied(INBOUND_RETRIES))
+        self.check_inline_values(self.applied(INBOUND_RETRIES))
         self.remove()
-        self.check_update_with_old_pods("sidecar-values", ["sidecar-pods"])
+        self.check_update_with_old_pods("sidecar-values")
 
     def check_identity(self):
         forged = {"x-idempotency-inbound-address": "127.0.0.1:8081"}
@@ -213,7 +231,7 @@ class Sidecar(Istio):
         self.check_log(answers[-1])
 
     def check_closed_port(self):
-        key = uuid.uuid4().hex
+        key = str(uuid.uuid4())
         answers = [self.send(url="http://payments:8084", key=key) for _ in range(2)]
         expect([(it["status"], it["runs"]) for it in answers] == [(503, 0)] * 2, f"a service that is down: {answers}")
         self.report("a service that is down", "503, and the key stays free")
@@ -248,7 +266,7 @@ class Sidecar(Istio):
         until("the mesh no longer retries", lambda: self.send("/payments?status=500")["status"] == 500)
 
     def check_admission(self):
-        policy = self.guide("admission", CHART_PAGE).replace("name: default", f"name: {self.namespace}").replace("idempotency-module", self.namespace)
+        policy = self.guide("admission", CHART_PAGE).replace("idempotency-module", self.namespace)
         probe = f"kubectl run probe --dry-run=server --labels app=payments --image {self.settings.variables['NODE_IMAGE']}"
         refusal = "must mount the idempotency module"
         self.run(policy)
@@ -264,29 +282,27 @@ class Sidecar(Istio):
 
 
 class Gateway(Istio):
+    page = "deploy/istio-gateway.md"
     proxies = "deployment/istio-ingressgateway"
-    database = "postgres"
 
-    def create_gateway(self):
+    def prepare(self):
         self.url = "http://istio-ingressgateway"
         self.names |= {
             "istio-system": self.namespace,
             # Istio's Gateway selects pods in all namespaces, so the test's have a label of their own.
             "istio: ingressgateway": "istio: idempotency-test",
-            "secret generic redis": "secret generic postgres",
-            r"redis:\n  url: .*\n.*\n": "postgres:\n  url: postgres://idempotency@postgres/postgres?sslmode=disable\n  passwordSecret: { name: postgres }\n",
+            # `settle` doesn't work with a credential as the scope.
+            "--scope authorization": "--scope header:x-account-id --allow scope-forgeable",
+            "authorization: Bearer alice": "x-account-id: alice",
         }
         self.apply("istio-gateway.yaml")
         self.settle(self.proxies)
 
-    def check_only_restarts(self):
-        self.create_gateway()
-        self.install("values", ["pods", "gateway-names"])
-        self.check_restarts(with_sidecar=True)
-
     def check(self):
-        self.create_gateway()
-        self.follow_guide("values", ["pods", "gateway-names"])
+        # The other cases need a table that isn't listed.
+        self.edit_values(r"routeTable: .*", "routeTable: [ http.8080 ]")
+        self.run(self.upgrade())
+        self.check_without_filter()
         self.check_refusal("http.8080", "--set routeTable=http.80")
         self.check_refusal(f"VirtualService {self.namespace}/admins", manifests=BY_CLAIM)
         self.check_first_install_refuses(f"route-retries@VirtualService/{self.namespace}/retrying", RETRYING)
@@ -301,7 +317,7 @@ class Gateway(Istio):
         with self.load("a rollout of the service and of istiod"):
             self.restart("deployment/payments")
             self.restart("deployment/istiod", "istio-system")
-        self.check_restarts(with_sidecar=True)
+        self.check_restarts()
         self.check_store()
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc(self.url)
@@ -311,9 +327,9 @@ class Gateway(Istio):
         self.run(self.upgrade())
         until("requests are detached again", lambda: all(self.after_a_timeout()["status"] == 201 for _ in range(3)))
         self.check_module_change()
-        self.check_default_values(self.retrying_route())
+        self.check_inline_values(self.retrying_route())
         self.remove()
-        self.check_update_with_old_pods("values", ["pods", "gateway-names"])
+        self.check_update_with_old_pods("values")
 
     def check_later_retries(self):
         self.set_retries(retryOn="5xx")
@@ -373,22 +389,30 @@ class Gateway(Istio):
 
 
 class GatewayApi(Istio):
+    page = Gateway.page
+    patch_page = WAYPOINT_PAGE
     proxies = "deployment/shop-istio"
+    database = "redis"
 
-    def check(self):
+    def prepare(self):
         self.url = "https://shop-istio"
-        # Versions of Istio differ in this name, so the install advises both spellings.
+        # For the values of 0.12.0. Versions of Istio differ in this name.
         secure = f"https.443.default.shop~istio-autogenerated-k8s-gateway~https.{self.namespace}"
         self.names |= {
             "istio-system": self.namespace,
             r"selector:.*\nserviceAccounts:.*": "gateway: shop",
             "istio-ingressgateway": "shop-istio",
+            "deployment/waypoint": self.proxies,
+            r"gateways\.networking\S+ virtualservice/": "gateways.gateway.networking.k8s.io/shop httproute/",
+            r"'postgres://idempotency\S+": "redis://redis:6379",
             r"http\.8080": f"http.80, {secure}, {secure.replace('~', '-')}",
         }
         self.apply("istio-gateway-api.yaml")
         self.run(f"kubectl wait --for create --timeout 1m {self.proxies}")
         self.settle(self.proxies)
-        self.follow_guide("values", ["pods", "gateway-names"])
+
+    def check(self):
+        self.check_without_filter()
         self.check_the_table()
         self.check_routes()
         self.check_detached("http://shop-istio", "HTTP, beside HTTPS")
@@ -399,9 +423,9 @@ class GatewayApi(Istio):
             self.check_inline_retry("a header that a callout can't carry", headers=NOT_PORTABLE)
             self.check_losses()
             self.check_rollout()
-        self.check_default_values(self.retrying_route())
+        self.check_inline_values(self.retrying_route())
         self.remove()
-        self.check_update_with_old_pods("values", ["pods", "gateway-names"])
+        self.check_update_with_old_pods("values")
 
     def patch_route(self, patch):
         self.run("kubectl patch httproute payments --type json --patch-file /dev/stdin", patch)
@@ -413,12 +437,13 @@ class GatewayApi(Istio):
         self.patch_route(NO_ROUTE_RETRIES)
 
     def check_sidecars_behind(self):
-        """The service gets sidecars, and a release with the guide's values for them, on the gateway's Redis."""
+        """The service gets sidecars, and a release with the example's values for them, on the gateway's Redis."""
         self.set_sidecars("true")
-        self.shell.write("inner.yaml", block(self.page, "sidecar-values").replace("mode: shadow", "mode: enforce"))
-        inner = f'inner "$CHART" -f inner.yaml --set registry={self.settings.registry},redis.url=redis://redis:6379,module.url='
+        example = (ROOT / "deploy/helm/envoy-idempotency/examples/istio-sidecar.yaml").read_text()
+        self.shell.write("inner.yaml", example.partition("postgres:")[0] + "redis: { url: redis://redis:6379, passwordSecret: { name: database } }")
+        inner = f'inner "$CHART" -f inner.yaml --set registry={self.settings.registry},detached=true'
 
-        ended = self.shell.attempt(f"helm install {inner} --set filter.store.redis.key_prefix=idem:gateway: --dry-run=server")
+        ended = self.shell.attempt(f"helm install {inner} --set filter.store.redis.key_prefix=idem:{self.namespace}.shop: --dry-run=server")
         entry = f"[same-prefix@Deployment/{self.namespace}/idempotency-store]"
         expect(ended.returncode != 0 and entry in ended.stderr, f"the install doesn't refuse the other release's prefix: {ended.stderr}")
 

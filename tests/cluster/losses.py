@@ -109,7 +109,7 @@ class Losses(Namespace):
         """A connection from before still has the filter, so a payment may run once until then."""
 
         def is_refused():
-            key = uuid.uuid4().hex
+            key = str(uuid.uuid4())
             answers = [self.send(path, key=key) for _ in range(2)]
             expect(answers[1]["runs"] <= 1, f"{path} ran twice: {answers}")
             return [(answer["status"], answer["runs"]) for answer in answers] == [(503, 0)] * 2

@@ -87,20 +87,24 @@ def check(arguments, folder):
     expect(set(arguments.targets) <= set(present), f"the cluster has only the targets {', '.join(present)}")
     settings.variables = {"GATEWAY_CLASS": envoy_class, **{name: os.environ.get(name, default) for name, default in IMAGES.items()}}
     settings.chart, settings.version, settings.module, settings.command = push(shell, arguments.images.resolve(), settings.registry)
+    settings.images = shlex.quote(str(arguments.images.resolve()))
     settings.cli_folder = unpack_cli(shell, arguments.images.resolve())
 
-    if arguments.only:
+    if arguments.only == "restarts":
         present = [name for name in present if name in WITH_RESTARTS]
-    else:
+    elif not arguments.only:
         prepare_whole_run(shell, settings, arguments.released.resolve())
 
     chosen = arguments.targets or present
     for name in chosen:
         target = TARGETS[name](name, settings, folder)
         target.create()
-        if arguments.only:
-            target.check_only_restarts()
-        else:
+        target.follow_guide()
+        if arguments.only == "restarts":
+            target.check_restarts()
+        if arguments.only in ("revisions", None):
+            target.check_revisions()
+        if not arguments.only:
             target.check()
         # A failure leaves the namespace, for a look at its pods.
         target.delete()
@@ -114,13 +118,13 @@ def main():
     parser.add_argument("--images", type=pathlib.Path, required=True, help="what `make images` has built")
     extent = parser.add_mutually_exclusive_group(required=True)
     extent.add_argument("--released", type=pathlib.Path, help="the same of 0.12.0")
-    extent.add_argument("--only", choices=["restarts"], help="only the guide's installation, and the restarts of the service")
+    extent.add_argument("--only", choices=["guide", "revisions", "restarts"], help="only the guide, or the guide and these cases")
     parser.add_argument("targets", nargs="*", help=f"of {', '.join(TARGETS)}; by default all that the cluster has")
     arguments = parser.parse_args()
     # To kubectl, an empty name means the current context.
     if not arguments.context:
         parser.error("--context is empty")
-    if arguments.only and not set(arguments.targets) <= set(WITH_RESTARTS):
+    if arguments.only == "restarts" and not set(arguments.targets) <= set(WITH_RESTARTS):
         parser.error(f"--only restarts: choose among {', '.join(WITH_RESTARTS)}")
     with tempfile.TemporaryDirectory() as folder:
         try:

@@ -10,8 +10,9 @@ import uuid
 from shell import ROOT, Shell, block, expect, until
 
 CHART_PAGE = "reference/chart.md"
-# Both guides continue on this page.
-INSTALL_PAGE = "deploy/kubernetes.md"
+SIDECAR_PAGE = "deploy/istio.md"
+CHANGES_PAGE = "deploy/kubernetes.md"
+PSQL = "kubectl exec deployment/postgres -- psql -h /tmp -U postgres"
 QUICK = [{"delay": 0.3}]
 # The last kind outlasts the others, so that a stopping pod has an execution and no client.
 MIXED = [*QUICK * 3, {"delay": 8}, {"delay": 20, "leaves": True}]
@@ -26,7 +27,7 @@ class Namespace:
     page = ""
     control_plane = ""
     has_sidecars = False
-    database = "redis"
+    database = "postgres"
     metrics_port = 0
     host = "payments.example.com"
 
@@ -37,10 +38,16 @@ class Namespace:
         self.shell.env |= {"CHART": settings.chart, "NS": self.namespace, "PATH": f"{settings.cli_folder}:{self.shell.env['PATH']}"}
         self.run = self.shell.run
         # The guides' sample names, and what they are here.
-        self.names = {r"registry\.example": settings.registry, r"rediss://redis\.example\.com": "redis://redis"}
-        # A node may have an earlier build under the same tag.
-        self.names[r"-command:\S+"] = f"-command@{settings.command}"
-        self.names[r"/envoy-idempotency:\S+"] = f"/envoy-idempotency@{settings.module}"
+        self.names = {
+            r"registry\.example": settings.registry,
+            r"rediss://redis\.example\.com": "redis://redis",
+            r"psql postgres:\S+": PSQL,
+            r"db\.example\.com": "postgres",
+            r"dist/images/\S+\.tgz": settings.chart,
+            "oci:dist/images": f"oci:{settings.images}",
+            r"(-n |/ns/|payments\.|metadata\.name: )shop\b": rf"\g<1>{self.namespace}",
+            "Bearer TOKEN": "Bearer alice",
+        }
         self.url = ""
         self.client = None
 
@@ -51,18 +58,11 @@ class Namespace:
         return text
 
     def shared_step(self, name):
-        return self.guide(name, INSTALL_PAGE)
+        return self.guide(name, CHANGES_PAGE)
 
     def own_step(self, name):
         """A block that the shared page has once for each control plane."""
         return self.shared_step(f"{self.control_plane}-{name}")
-
-    def service_step(self, name, page=None):
-        """A block that the guide runs in the service's namespace."""
-        return self.guide(name, page).replace("-n default ", "")
-
-    def enforcing_values(self, name, commit=None):
-        return self.guide(name, commit=commit).replace("mode: shadow", "mode: enforce")
 
     def apply(self, name):
         text = (ROOT / "tests/cluster/manifests" / name).read_text()
@@ -71,15 +71,23 @@ class Namespace:
 
     def create(self):
         """Fails if the namespace exists, so that `delete` removes nothing but the test's own."""
-        self.shell.write("password", uuid.uuid4().hex)
         self.run(f"""
             kubectl create namespace {self.namespace}
             kubectl create configmap shop --from-file={shlex.quote(str(ROOT / "tests/cluster/shop"))}
-            kubectl create secret generic database --from-file=password
+            openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt
+            openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=postgres -CA ca.crt -CAkey ca.key -keyout database.key -out database.crt \\
+                -addext subjectAltName=DNS:postgres -addext basicConstraints=CA:FALSE
+            kubectl create secret tls database-tls --key database.key --cert database.crt
             openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={self.host} -addext subjectAltName=DNS:{self.host} -keyout tls.key -out tls.crt
             kubectl create secret tls payments --key tls.key --cert tls.crt""")
         self.apply("shop.yaml")
-        self.apply(f"{self.database}.yaml")
+        self.apply("postgres.yaml")
+        self.run("kubectl rollout status --timeout 5m deployment/postgres")
+        self.run(self.guide("database", SIDECAR_PAGE))
+
+        # The values of 0.12.0 use Redis on each target.
+        self.run("kubectl create secret generic database --from-file=password --from-file=ca.crt")
+        self.apply("redis.yaml")
         self.run("kubectl wait --for condition=Available --timeout 5m deployments --all")
 
     def delete(self):
@@ -99,10 +107,10 @@ class Namespace:
         expect(answer, f"the client has ended during {command}")
         return json.loads(answer)
 
-    def send(self, path="/payments", url=None, key=None, host=None, **more):
+    def send(self, path="/payments", url=None, key=None, host=None, tries=3, **more):
         """On a busy node the store can time out. Nothing has run then, so the client tries again with the same key."""
-        request = {"url": (url or self.url) + path, "host": host or self.host, "key": key or uuid.uuid4().hex, **more}
-        for _ in range(3):
+        request = {"url": (url or self.url) + path, "host": host or self.host, "key": key or str(uuid.uuid4()), **more}
+        for _ in range(tries):
             answer = self.ask("send", **request)
             if "store-unavailable" not in answer["body"]:
                 break
@@ -111,7 +119,7 @@ class Namespace:
 
     def after_a_timeout(self, url=None, **more):
         """The answer to the retry of a client that has given up."""
-        request = {"path": "/payments?delay=3", "url": url, "key": uuid.uuid4().hex, **more}
+        request = {"path": "/payments?delay=3", "url": url, "key": str(uuid.uuid4()), **more}
         expect(self.send(timeout=1, **request)["status"] == 0, "the client didn't time out")
         return until("the key is decided", lambda: (answer := self.send(**request))["status"] != 409 and answer)
 
@@ -136,10 +144,18 @@ class Namespace:
         expect(PAID in counts["ends"] and set(counts["ends"]) <= {PAID, *also}, f"{case}: {counts}")
         expect(may_refuse or not counts["refusals"], f"{case}: {counts}")
 
+    def plain_upgrade(self, flags="", chart='"$CHART"'):
+        return f"helm upgrade idempotency {chart} -f values.yaml --wait --timeout 5m {flags}"
+
+    def edit_values(self, pattern, replacement):
+        values, count = re.subn(pattern, replacement, (self.shell.folder / "values.yaml").read_text())
+        expect(count, f"the values lack {pattern}")
+        self.shell.write("values.yaml", values)
+
     def upgrade(self, flags="", chart='"$CHART"'):
         """Accepts a change that the chart's hook refuses, as its log advises."""
-        upgrade = f"helm upgrade idempotency {chart} -f values.yaml --wait --timeout 5m {flags}"
-        accept = f"cat refusal >&2; change=$(grep -o -m1 'change-[0-9a-f]*$' refusal) && {upgrade} --set allowChange=$change"
+        upgrade = self.plain_upgrade(flags, chart)
+        accept = f"cat refusal >&2; change=$(grep -oE -m1 'change-[0-9a-f]{{12}}' refusal) && {upgrade} --set allowChange=$change"
         return f"{{ {upgrade} 2> refusal || {{ {accept}; }}; }}"
 
     def restart(self, deployment, namespace=None):

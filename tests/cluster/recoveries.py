@@ -32,7 +32,7 @@ class Recoveries(Cases):
                 self.restart(CONTROLLER, SYSTEM)
                 self.await_failed_routes()
                 self.check_alert()
-                key = uuid.uuid4().hex
+                key = str(uuid.uuid4())
                 refused = self.send(key=key)
                 expect((refused["status"], refused["runs"]) == (503, 0), f"without the registry: {refused}")
             self.run(self.guide("heal", CHART_PAGE))

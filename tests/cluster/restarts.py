@@ -28,15 +28,16 @@ CLOSED_ROUTE = {
 
 
 class Restarts(IdleConnections):
-    def check_restarts(self, with_sidecar=False):
+    def check_restarts(self):
         """Afterwards the service and the release are as before."""
+        with_sidecar = self.control_plane == "istio"
         revision = self.run(rf"kubectl get {SERVICE} -o 'jsonpath={{.metadata.annotations.deployment\.kubernetes\.io/revision}}'")
         self.run(self.guide("settle-secret", CHART_PAGE))
         self.start_ordinary_service(with_sidecar)
 
         # Whether a payment meets the moment is chance, so this only shows what the guide's step is for.
         self.roll_out_service("without the guide's patch", 1, also=[NEVER_RAN])
-        self.run(self.service_step("service", "operate/restart.md"))
+        self.run(self.guide("service", "operate/restart.md"))
         self.settle(SERVICE)
 
         if with_sidecar:
@@ -108,7 +109,7 @@ class Restarts(IdleConnections):
         """Each payment is refused, and its retry reaches the service's open port."""
         ends = []
         for _ in range(REFUSED_PAYMENTS):
-            key = uuid.uuid4().hex
+            key = str(uuid.uuid4())
             refused = self.send(key=key, headers=TO_CLOSED_PORT)
             expect(refused["status"] == 503 and "connection failure" in refused["body"], f"the connection was not refused: {refused}")
             ends.append("{status}, ran {runs}".format(**self.send(key=key)))
@@ -117,7 +118,7 @@ class Restarts(IdleConnections):
         self.report(f"the service's sidecar is refused, {how}", f"the retries: {len(ends)} x {wanted}")
 
     def upgrade_with_settle(self, port):
-        values = self.guide("settle-values", CHART_PAGE).replace("payments.default:8080", f"payments.{self.namespace}:{port}")
+        values = self.guide("settle-values", CHART_PAGE).replace(":8080", f":{port}")
         labels = self.guide("settle-labels", CHART_PAGE).strip()
         self.shell.write("settle.yaml", f"{values}\nfilter:\n  defaults:\n    {labels}\n")
         self.run(self.upgrade("-f settle.yaml"))
@@ -132,10 +133,10 @@ class Restarts(IdleConnections):
     def rehearse_settle(self):
         """The first URL is wrong, which neither the upgrade nor `helm test` notices."""
         self.upgrade_with_settle(port=8081)
-        payment = {"path": "/payments?delay=20", "key": uuid.uuid4().hex}
+        payment = {"path": "/payments?delay=20", "key": str(uuid.uuid4())}
         started = self.send(timeout=2, **payment)
         expect((started["status"], started["runs"]) == (0, 1), f"the slow payment is not running: {started}")
-        self.run(self.service_step("settle-kill", CHART_PAGE))
+        self.run(self.guide("settle-kill", CHART_PAGE))
 
         until("settle warns of the wrong URL", lambda: "has answered 403" in self.settle_log())
         expect(RESOLVED not in self.settle_log(), "settle has resolved a record with the wrong URL")

@@ -1,5 +1,6 @@
 """The guides' own way to protection and back: shadow mode, the change to enforcing, and the removal."""
 
+import json
 import re
 import uuid
 
@@ -16,21 +17,31 @@ DELETES_AFTER_LOGS = (4, 0, 5)
 
 
 class Shadow(Cases):
-    def check_from_shadow_mode(self, notes, proxies, namespace, last_steps):
-        """The guide's install has printed `notes`. `last_steps` is what the guide does after the upgrade that enforces."""
+    shadow_revision = 0
+
+    def check_from_shadow_mode(self, notes, proxies, namespace):
+        """The upgrade to shadow mode has printed `notes`."""
         expect("IN SHADOW MODE" in notes and "protected once" not in notes, f"the notes in shadow mode: {notes}")
         self.check_shadow_run(proxies, namespace)
+        self.shadow_revision = self.revision()
 
+        self.edit_values("mode: shadow", "mode: enforce")
         with self.older_connections("connections from shadow mode"), self.load("the change to enforcing", QUICK, also=FROM_SHADOW_MODE):
-            printed = self.run(self.shared_step("enforce") + last_steps)
-        expect("WARNING" not in notes + printed, notes + printed)
-        self.check_test_pods(printed)
-        self.report("the guide", f"helm test passes at the first try; {len((notes + printed).splitlines())} lines of output")
+            printed = self.run(self.shared_step("upgrade"))
+        self.check_printed(notes + printed)
         return printed
+
+    def revision(self):
+        return json.loads(self.run("helm status idempotency -o json"))["version"]
+
+    def check_printed(self, printed):
+        expect("WARNING" not in printed, printed)
+        self.check_test_pods(printed)
+        self.report("the guide", f"helm test passes at the first try; {len(printed.splitlines())} lines of output")
 
     def check_removal(self, restart):
         """`restart` is the guide's script that ends older connections."""
-        self.run(self.shared_step("check-removal") + self.shared_step("disable") + restart)
+        self.run(self.shared_step("disable") + restart)
         self.await_filter(is_there=False)
         self.check_uninstall()
 
@@ -46,7 +57,7 @@ class Shadow(Cases):
 
         def verdicts_with_evidence():
             for _ in range(4):
-                key = uuid.uuid4().hex
+                key = str(uuid.uuid4())
                 answers = [self.send(key=key) for _ in range(2)]
                 expect([(answer["status"], answer["runs"]) for answer in answers] == [(201, 1), (201, 2)], f"in shadow mode: {answers}")
 

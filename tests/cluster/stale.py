@@ -8,14 +8,15 @@ import re
 import uuid
 
 from namespace import QUICK
-from shadow import FROM_SHADOW_MODE, Shadow
+from revisions import Revisions
+from shadow import FROM_SHADOW_MODE
 from shell import expect, until
 
 TO_SHADOW_MODE = "--set filter.defaults.mode=shadow"
 PAYMENTS = 40
 
 
-class Stale(Shadow):
+class Stale(Revisions):
     proxies = ""
 
     def check_stale_proxy(self):
@@ -46,7 +47,7 @@ class Stale(Shadow):
             self.run("kubectl delete pod signal")
 
     def pay_twice(self):
-        key = uuid.uuid4().hex
+        key = str(uuid.uuid4())
         self.send(key=key)
         return self.send(key=key)
 

@@ -5,8 +5,8 @@ import re
 import uuid
 
 from cases import CUT_OFF, WITH_GRPC
-from istio import Istio
-from namespace import MALFORMED_KEY, QUICK
+from istio import WAYPOINT_PAGE, Istio
+from namespace import MALFORMED_KEY, QUICK, SIDECAR_PAGE
 from restarts import SERVICE
 from shell import expect, until
 
@@ -70,19 +70,22 @@ spec:
 class Waypoint(Istio):
     proxies = "deployment/waypoint"
     host = "payments"
-    patch_block = "gateway-patch"
+    page = WAYPOINT_PAGE
+    secret_page = SIDECAR_PAGE
 
-    def check(self):
+    def prepare(self):
         self.url = "http://payments:8080"
-        self.names |= {"NS=default": f"NS={self.namespace}", "-n default": f"-n {self.namespace}", "/ns/default/": f"/ns/{self.namespace}/"}
         self.apply("waypoint.yaml")
         self.run(f"""
             kubectl label namespace {self.namespace} istio.io/dataplane-mode=ambient
             kubectl wait --for condition=Programmed --timeout 5m {GATEWAY}
             {USE_WAYPOINT}""")
         self.settle(self.proxies)
-        self.admit_only_the_waypoint()
-        self.follow_guide("waypoint-values", ["pods", "waypoint-names"])
+        self.run(self.guide("only-waypoint") + self.guide("service", "operate/restart.md"))
+        self.settle(SERVICE)
+
+    def check(self):
+        self.check_without_filter()
         self.check_other_service()
         self.check_ways_around()
         self.check_refusal(f"DestinationRule {self.namespace}/sticky", manifests=STICKY)
@@ -103,16 +106,12 @@ class Waypoint(Istio):
         self.run(self.upgrade(WITH_GRPC))
         self.check_grpc("http://payments:8082")
         self.check_refusal(f"WasmPlugin {self.namespace}/audit", manifests=LATER_PLUGIN)
-        self.check_default_values(self.applied(RETRYING))
+        self.check_inline_values(self.applied(RETRYING))
         self.remove()
-        self.check_update_with_old_pods("waypoint-values", ["pods", "waypoint-names"])
+        self.check_update_with_old_pods("waypoint-values")
 
     def cluster(self, port):
         return f"inbound-vip|{port}|http|payments.{self.namespace}.svc.cluster.local"
-
-    def admit_only_the_waypoint(self):
-        self.run(self.guide("only-waypoint"))
-        self.settle("deployment/payments")
 
     def check_other_service(self):
         """The pods admit only the waypoint, so an answer has passed it."""
@@ -131,7 +130,8 @@ class Waypoint(Istio):
         self.await_filter(is_there=False)
         with self.older_connections("connections from before the label"):
             self.run(USE_WAYPOINT)
-            self.admit_only_the_waypoint()
+            self.run(self.guide("only-waypoint"))
+            self.restart(SERVICE)
             self.run("helm test idempotency")
 
         address = self.run("kubectl get pods -l app=payments -o jsonpath={.items[0].status.podIP}")
@@ -140,7 +140,7 @@ class Waypoint(Istio):
         self.report("a request to a pod's address", "refused, ran 0")
 
     def check_new_gateway(self):
-        key = uuid.uuid4().hex
+        key = str(uuid.uuid4())
         expect(self.send(key=key)["status"] == 201, "the payment failed")
 
         gateway = json.loads(self.run(f"kubectl get {GATEWAY} -o json"))
@@ -189,7 +189,7 @@ class Waypoint(Istio):
         self.report("a client that asks for retries", "503, ran 1")
 
     def check_authorization(self):
-        key = uuid.uuid4().hex
+        key = str(uuid.uuid4())
         expect(self.send(key=key)["status"] == 201, "the payment failed")
         self.shell.apply(REVOKED)
         until("the policy applies", lambda: self.send(method="GET")["status"] == 403)
@@ -202,7 +202,7 @@ class Waypoint(Istio):
 
     def check_closed_port(self):
         """The waypoint sends a request into its tunnel before it learns that the pod refuses the connection."""
-        key = uuid.uuid4().hex
+        key = str(uuid.uuid4())
         answers = [self.send(url="http://payments:8084", key=key) for _ in range(2)]
         expect([(it["status"], it["runs"]) for it in answers] == [(503, 0), (424, 0)], f"a service that is down: {answers}")
         self.report("a service that is down", "503, and the key is blocked")

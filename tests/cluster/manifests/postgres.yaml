@@ -9,7 +9,7 @@ spec:
     spec:
       # The user postgres of the image for Alpine.
       securityContext: { runAsUser: 70 }
-      volumes: [ { name: password, secret: { secretName: database } } ]
+      volumes: [ { name: tls, secret: { secretName: database-tls } } ]
       containers:
       - name: postgres
         image: ${POSTGRES_IMAGE}
@@ -17,10 +17,12 @@ spec:
         - sh
         - -ec
         - |
-          initdb -D /tmp/data -U idempotency --pwfile /secret/password -A scram-sha-256
-          echo 'host all all all scram-sha-256' >> /tmp/data/pg_hba.conf
-          exec postgres -D /tmp/data -c 'listen_addresses=*'
-        volumeMounts: [ { name: password, mountPath: /secret } ]
+          initdb -D /tmp/data -U postgres -A trust --no-sync
+          cat /tls/tls.crt > /tmp/data/server.crt
+          (umask 077; cat /tls/tls.key > /tmp/data/server.key)
+          echo 'hostssl all all all scram-sha-256' >> /tmp/data/pg_hba.conf
+          exec postgres -D /tmp/data -k /tmp -c 'listen_addresses=*' -c ssl=on
+        volumeMounts: [ { name: tls, mountPath: /tls } ]
         readinessProbe: { tcpSocket: { port: 5432 }, periodSeconds: 2 }
         resources: { requests: { cpu: 100m } }
 ---

@@ -9,6 +9,7 @@ const { json, text } = require("node:stream/consumers");
 const { setTimeout: sleep } = require("node:timers/promises");
 
 const RETRIED = [0, 409, 500, 502, 503, 504];
+const CALLER = { "x-account-id": "alice", authorization: "Bearer alice" };
 const COMMANDS_PER_SECOND = 5;
 const ledger = new Map();
 const runs = (key) => ledger.get(key)?.size ?? 0;
@@ -19,7 +20,7 @@ let held;
 
 // The status is 0 without a response.
 function send({ url, host, key, method = "POST", headers = {}, body = "{}", timeout = 40, agent = false }) {
-  const all = { host, "x-account-id": "alice", "idempotency-key": key, "content-type": "application/json", ...headers };
+  const all = { host, ...CALLER, "idempotency-key": key, "content-type": "application/json", ...headers };
   const options = { method, headers: all, agent, servername: host, rejectUnauthorized: false, signal: AbortSignal.timeout(timeout * 1000) };
   return new Promise((resolve) => {
     const failed = (error) => resolve({ status: 0, headers: {}, body: error.code });
@@ -33,7 +34,7 @@ function call({ url, host, key, delay, timeout = 40 }) {
   const { origin, pathname } = new URL(url);
   const session = http2.connect(origin, { servername: host, rejectUnauthorized: false }).on("error", () => {});
   const head = { ":method": "POST", ":path": pathname, ":authority": host, "content-type": "application/grpc", te: "trailers" };
-  const stream = session.request({ ...head, "x-account-id": "alice", "idempotency-key": key, "x-delay": delay }, { signal: AbortSignal.timeout(timeout * 1000) });
+  const stream = session.request({ ...head, ...CALLER, "idempotency-key": key, "x-delay": delay }, { signal: AbortSignal.timeout(timeout * 1000) });
   const answer = { status: null, body: "" };
   const note = (headers) => (answer.status = headers["grpc-status"] ?? answer.status);
   stream.on("response", note).on("trailers", note).on("error", () => {});
@@ -129,8 +130,9 @@ const commands = {
     return null;
   },
   // The distinct outcomes of enough further payments to meet each proxy.
+  // Without the store, each of the four attempts of a mesh that retries takes 4 seconds.
   async probe() {
-    const answers = await Promise.all(Array.from({ length: 12 }, () => commands.send({ ...load.target, key: randomUUID(), timeout: 5 })));
+    const answers = await Promise.all(Array.from({ length: 12 }, () => commands.send({ ...load.target, key: randomUUID(), timeout: 25 })));
     return [...new Set(answers.map((answer) => `${answer.status}, ran ${answer.runs}`))];
   },
   repeated: () => load.keys.filter((key) => runs(key) > 1).length,
