@@ -56,6 +56,10 @@ macro_rules! codes {
 }
 
 impl Code {
+    pub fn changes() -> impl Iterator<Item = Self> {
+        Self::ALL.iter().copied().filter(|code| code.is_change())
+    }
+
     /// Whether it says what a change does to the retries of earlier requests.
     #[rustfmt::skip]
     pub const fn is_change(self) -> bool {

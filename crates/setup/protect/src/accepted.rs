@@ -30,9 +30,8 @@ impl Accepted {
 
     /// The kinds of change among the flags.
     pub fn changes(&self) -> Vec<Code> {
-        let is_named =
-            |code: &Code| code.is_change() && self.flags.iter().any(|flag| flag == code.name());
-        Code::ALL.iter().copied().filter(is_named).collect()
+        let is_named = |code: &Code| self.flags.iter().any(|flag| flag == code.name());
+        Code::changes().filter(is_named).collect()
     }
 
     pub(crate) fn covers_change(&self, finding: &Finding, file: &str) -> bool {

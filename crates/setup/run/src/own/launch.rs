@@ -78,11 +78,7 @@ impl Launcher<'_> {
             has_fallback,
             awaits_note: self.awaits_note.then(|| Accepted::new(options.allow, &[])),
             // Each change that the user has not accepted is refused before the settings are noted.
-            accepted: Code::ALL
-                .iter()
-                .copied()
-                .filter(|code| code.is_change())
-                .collect(),
+            accepted: Code::changes().collect(),
             source: Source::Own(Output {
                 name: output.path.display().to_string(),
                 output: absolute(&output.path)?,

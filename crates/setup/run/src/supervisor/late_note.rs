@@ -54,8 +54,8 @@ impl Supervisor<'_> {
             .last_enforced(&self.source.service(&settings.config), settings)
             .and_then(|earlier| self.source.plan_earlier(&self.serving, earlier));
         // To go on would hide more records than the few of these seconds.
-        let changes = Code::ALL.iter().filter(|code| code.is_change());
-        let accepted = Accepted::new(&Vec::from_iter(changes.map(ToString::to_string)), &[]);
+        let changes = Vec::from_iter(Code::changes().map(|code| code.to_string()));
+        let accepted = Accepted::new(&changes, &[]);
         let outcome = earlier.map(|earlier| self.apply_planned(Way::Fallback, earlier, &accepted));
 
         match outcome.transpose()? {
