@@ -121,8 +121,8 @@ fn advise_on_rollback(args: &Compare, target: u32, live: Option<u32>) -> String 
     // Helm takes the refused rollback for the cluster's state. It would leave whatever the target
     // lacks, such as the backstop, which then refuses every payment.
     format!(
-        "To roll back anyway, run `{keep} && {accept}`. Without its first half, payments can get 503.\n\
-         To keep the present settings, run `{keep}`. Until you run either, this rollback blocks upgrades.\n\
+        "To keep the present settings, run `{keep}`. Until then, this rollback blocks upgrades.\n\
+         To roll back anyway, run all of `{keep} && {accept}`. The last command alone can leave payments with 503.\n\
          If Helm no longer has revision {live}, put in the one that `helm history` shows as deployed."
     )
 }

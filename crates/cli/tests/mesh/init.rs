@@ -272,6 +272,14 @@ fn the_chart_gets_a_destination_rule_only_if_no_other_applies() {
         assert!(manifests.contains("idleTimeout: 1s"));
     }
 
+    let installed = written(&[SERVICE, DEPLOYMENT, NO_RULES], BY_TOKEN).checked_manifests();
+    let is_rule = |manifest: &&str| manifest.contains("kind: DestinationRule");
+    let mut own_rule = parse_yaml(installed.split("\n---\n").find(is_rule).unwrap());
+    own_rule["spec"]["host"] = json!("payments.shop.svc.cluster.local");
+    let rules = json!({"apiVersion": "v1", "kind": "List", "items": [own_rule]}).to_string();
+    let again = written(&[SERVICE, DEPLOYMENT, &rules], BY_TOKEN);
+    assert_eq!(again.checked_manifests(), installed);
+
     let (folder, ended) = Folder::init(
         &[SERVICE, DEPLOYMENT, &listed("*.local")],
         &format!("{OPTIONS} {BY_TOKEN}"),
@@ -300,6 +308,13 @@ fn an_unclear_input_names_its_cause_and_writes_nothing() {
             2,
             "shop/payments, shop/billing",
         ),
+        (
+            vec![SERVICE, &other_deployment],
+            BY_TOKEN,
+            2,
+            "doesn't select the pods",
+        ),
+        (vec![DEPLOYMENT], BY_TOKEN, 2, "lacks the Service"),
         (vec![ISTIO_GATEWAY], BY_TOKEN, 2, "is a gateway"),
         (
             vec![&ISTIO_GATEWAY.replace("args: [ proxy, router ], ", "")],
@@ -345,6 +360,21 @@ fn an_unclear_input_names_its_cause_and_writes_nothing() {
         .init_again(&format!("{OPTIONS} {BY_TOKEN}"))
         .expect(4, "pods.yaml already exists");
     assert!(!folder.0.path().join("values.yaml").exists());
+}
+
+#[test]
+fn the_registry_must_be_the_beginning_of_an_images_name() {
+    let init = |registry| {
+        let options = OPTIONS.replace("registry.example", registry);
+        Folder::init(&[SERVICE, DEPLOYMENT], &format!("{options} {BY_TOKEN}"))
+    };
+
+    init("https://127.0.0.1").1.expect(2, "without https://");
+    let (folder, _) = init("127.0.0.1:5000/team/");
+    assert_eq!(
+        folder.yaml("values.yaml")["registry"],
+        "127.0.0.1:5000/team"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

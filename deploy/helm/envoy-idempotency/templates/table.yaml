@@ -24,6 +24,7 @@ metadata: {{- include "idempotency.metadata" (list . "ready") | nindent 2 }}
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
+  ttlSecondsAfterFinished: 86400
   template:
     metadata:
       labels:

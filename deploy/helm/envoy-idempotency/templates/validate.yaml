@@ -12,6 +12,7 @@ metadata: {{- include "idempotency.metadata" (list . "validate") | nindent 2 }}
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
+  ttlSecondsAfterFinished: 86400
   template:
     metadata:
       labels:
@@ -98,6 +99,7 @@ metadata: {{- include "idempotency.metadata" (list . "rollback") | nindent 2 }}
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
+  ttlSecondsAfterFinished: 86400
   template:
     metadata:
       labels:

@@ -113,6 +113,7 @@ pub struct Args {
     #[arg(
         long,
         value_name = "HOST/PATH",
+        value_parser = kubernetes::parse_registry,
         requires = "kubernetes",
         display_order = 5
     )]
@@ -127,7 +128,7 @@ pub struct Args {
     /// Write a ready-made rule for this webhook sender or API. Can be repeated.
     #[arg(long, value_name = "NAME", value_parser = recipe::parser(), display_order = 4)]
     recipe: Vec<String>,
-    /// Replace the file if it exists.
+    /// Replace the file if it exists. --kubernetes never replaces a file.
     #[arg(long, display_order = 100)]
     force: bool,
     #[command(flatten)]

@@ -130,9 +130,17 @@ fn advised<'a>(said: &'a str, beginning: &str) -> Vec<&'a str> {
     Vec::from_iter(said.split('`').filter(|text| text.starts_with(beginning)))
 }
 
-/// The command that accepts a refused rollback, and the one that ends it.
-fn commands(said: &str) -> Vec<&str> {
-    advised(said, "helm rollback")
+/// The advice of a refused rollback.
+struct WaysOut<'a> {
+    keep: &'a str,
+    accept: &'a str,
+}
+
+fn ways_out(said: &str) -> WaysOut<'_> {
+    let [keep, accept] = advised(said, "helm rollback")[..] else {
+        panic!("{said}")
+    };
+    WaysOut { keep, accept }
 }
 
 #[test]
@@ -224,10 +232,7 @@ async fn a_payment_runs_once_through_refused_changes_and_a_lost_table() {
         assert_refused(cluster.upgrade(&change, &[]), code);
     }
     let said = cluster.helm("helm rollback idempotency 1").unwrap_err();
-    let [_, keep] = commands(&said)[..] else {
-        panic!("{said}")
-    };
-    cluster.follow(keep);
+    cluster.follow(ways_out(&said).keep);
     assert!(cluster.pay(&mut site, &key).await.0.is_replay());
 
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
@@ -313,7 +318,7 @@ fn an_accepted_rollback_removes_the_backstop(cluster: &Cluster, in_shadow_mode: 
     assert!(has_backstop());
 
     let rollback = format!("helm rollback idempotency {in_shadow_mode}");
-    cluster.follow(commands(&cluster.helm(&rollback).unwrap_err())[0]);
+    cluster.follow(ways_out(&cluster.helm(&rollback).unwrap_err()).accept);
     assert!(!has_backstop());
 }
 
@@ -328,7 +333,7 @@ fn one_command_accepts_a_rollback(cluster: &Cluster) {
         .helm(&format!("helm rollback idempotency {revision}"))
         .unwrap_err();
     assert_ne!(cluster.filter(), filter);
-    cluster.follow(commands(&said)[0]);
+    cluster.follow(ways_out(&said).accept);
     assert_eq!(cluster.filter(), filter);
 
     // The acceptance is used up, both in Git and in the revision that has it.
@@ -336,7 +341,7 @@ fn one_command_accepts_a_rollback(cluster: &Cluster) {
     let said = cluster
         .helm(&format!("helm rollback idempotency {changed}"))
         .unwrap_err();
-    cluster.follow(commands(&said)[1]);
+    cluster.follow(ways_out(&said).keep);
     assert_eq!(cluster.filter(), filter);
 }
 

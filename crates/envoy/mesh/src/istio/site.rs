@@ -89,7 +89,19 @@ impl<'i, 'm> Site<'i, 'm> {
             |service: &Service<'m>| controllers(index).any(|workload| service.selects(workload));
         let services = Vec::from_iter(index.all::<Service<'m>>().filter(selects));
         let Some(&service) = services.first() else {
-            let cause = "it lacks a Service together with the Deployment of its pods".to_owned();
+            let service = index.all::<Service<'m>>().next();
+            let cause = match (service, controllers(index).next()) {
+                (Some(service), Some(workload)) => format!(
+                    "{} doesn't select the pods of {}",
+                    service.title(),
+                    workload.resource.title()
+                ),
+                (Some(service), None) => format!("it lacks the Deployment of {}", service.title()),
+                (None, Some(workload)) => {
+                    format!("it lacks the Service of {}", workload.resource.title())
+                }
+                (None, None) => "it has neither a Service nor a Deployment".to_owned(),
+            };
             return Err(Unclear {
                 cause,
                 command: format!("kubectl -n NAMESPACE get {WANTED} -o yaml"),
@@ -126,8 +138,9 @@ impl<'i, 'm> Site<'i, 'm> {
                 .is_some_and(|name| name != "none")
                 || workload.missing_sidecar(index).is_some()
             {
-                let cause =
-                    format!("{title} gets no sidecar, and no waypoint is among the resources");
+                let cause = format!(
+                    "{title} gets no sidecar. Enable Istio's injection for it, or in ambient mode add its waypoint"
+                );
                 return Err(unclear(
                     cause,
                     *service,

@@ -26,6 +26,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
 const VALUES: &str = "values.yaml";
+const CHART_NAME: &str = "envoy-idempotency";
 const PATCH: &str = "pods.yaml";
 /// It has the store's password and CA, and the request of `helm test`.
 const SECRET: &str = "idempotency";
@@ -116,6 +117,22 @@ pub fn run(args: &Args, resources: &Path, output: &Output) -> Result<Exit, Failu
     Ok(Exit::Ok)
 }
 
+/// The beginning of an image's name. A wrong one would reach the service's pods with the patch.
+pub fn parse_registry(text: &str) -> Result<String, &'static str> {
+    let registry = text.trim_end_matches('/');
+    let is_part = |part: &str| {
+        part.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && part
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c))
+    };
+
+    if !registry.split('/').all(is_part) {
+        return Err("write a host and a path without https://, such as registry.example/team");
+    }
+    Ok(registry.to_owned())
+}
+
 /// Returns the chart's `allowWarnings`. Nothing in a mesh's resources shows who sets a header.
 fn accept_scope(args: &Args) -> Result<Vec<String>, Failure> {
     let mut allowed = args.acceptance.allow.clone();
@@ -172,12 +189,13 @@ fn lists_destination_rules(file: &File) -> bool {
     })
 }
 
-/// Istio takes the traffic policy of only one rule, so one of the chart would displace these.
+/// Istio takes the traffic policy of only one rule, so one of the chart would displace these. The
+/// rules of an installed release must stay in its values.
 fn other_rules<'m>(index: &Index<'m>, site: &Site<'_, 'm>) -> Vec<DestinationRule<'m>> {
     let applies = |rule: &DestinationRule<'m>| {
-        site.services
-            .iter()
-            .any(|service| rule.may_apply_to(service.name(), site.namespace))
+        let mut services = site.services.iter();
+        rule.label("app.kubernetes.io/name") != Some(CHART_NAME)
+            && services.any(|service| rule.may_apply_to(service.name(), site.namespace))
     };
     index.all().filter(applies).collect()
 }
