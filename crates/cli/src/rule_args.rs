@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use envoy_templates::path_option::spans_segments;
 use envoy_templates::starter::{Caller, LabelList, Preamble, Starter, label_name};
 use envoy_templates::timeouts::Timeouts;
 use idempotency::config::{LabelWord, parse_size};
@@ -27,6 +28,8 @@ pub struct RuleArgs {
     pub scope: Option<Caller>,
     /// Protect only the paths that begin with this prefix, such as /api/. Can be repeated [default:
     /// all paths].
+    ///
+    /// A segment such as `:id`, `{id}`, `[id]` or `<id>` stands for any one segment.
     #[arg(long, value_name = "PREFIX", value_parser = parse_prefix, display_order = 2)]
     pub path: Vec<String>,
     /// Forward a POST or PATCH that has no key without protection, instead of refusing it with 400.
@@ -169,7 +172,7 @@ fn parse_label(text: &str) -> Result<LabelWord, &'static str> {
 }
 
 fn parse_prefix(text: &str) -> Result<String, &'static str> {
-    if text.contains(['*', '{']) {
+    if text.contains('*') || text.split('/').any(spans_segments) {
         return Err(
             "expected a prefix with no wildcard. For example, /api/ already covers every path below it",
         );

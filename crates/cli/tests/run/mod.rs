@@ -23,6 +23,7 @@ mod on_call;
 mod operation;
 mod other_application;
 mod outage;
+mod path_parameters;
 mod pause;
 mod postgres;
 mod recipes;

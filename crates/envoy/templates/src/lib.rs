@@ -25,6 +25,7 @@ pub mod blocks;
 pub mod chart;
 pub mod defaults;
 mod limits;
+pub mod path_option;
 pub mod quotas;
 pub mod recipe;
 pub mod recipe_rule;

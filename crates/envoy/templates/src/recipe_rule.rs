@@ -5,6 +5,7 @@ use std::fmt;
 
 use saphyr::{LoadableYamlNode as _, MarkedYaml};
 
+use crate::path_option::{self, Extent};
 use crate::recipe::Recipe;
 
 /// A recipe's rule, whose text is an item for the list `rules`.
@@ -14,6 +15,7 @@ pub struct RecipeRule {
     settings: Vec<Setting>,
     /// The value in `match.path`.
     path: String,
+    extent: Extent,
 }
 
 struct Setting {
@@ -65,7 +67,10 @@ impl RecipeRule {
 
         let matcher = rule.data.as_mapping_get("match")?;
         let path_matcher = matcher.data.as_mapping_get("path")?;
-        let (_kind, path) = path_matcher.data.as_mapping()?.front()?;
+        let (kind, path) = path_matcher.data.as_mapping()?.front()?;
+        let extent = [Extent::Prefix, Extent::Exact]
+            .into_iter()
+            .find(|extent| kind.data.as_str() == Some(extent.setting()))?;
 
         // From the end, so that each setting has the lines that the one below has left.
         let mut lines: Vec<&str> = recipe.yaml.lines().collect();
@@ -79,6 +84,7 @@ impl RecipeRule {
             recipe,
             settings,
             path: path.data.as_str()?.to_owned(),
+            extent,
         })
     }
 
@@ -137,9 +143,8 @@ impl RecipeRule {
     /// Replaces the recipe's own path in `match`. It works only once, since `self.path` stays the
     /// same.
     pub fn set_path(&mut self, path: &str) {
-        let old_path = self.path.clone();
-        let quoted = serde_json::json!(path).to_string();
-        self.replace_in("match", &old_path, &quoted);
+        let old = format!("{}: {}", self.extent.setting(), self.path);
+        self.replace_in("match", &old, &path_option::condition(path, self.extent));
     }
 }
 

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::blocks::Scalar;
 use crate::defaults::{FAILED_TTL, RECORD_TTL, Size};
+use crate::path_option::{self, Extent};
 use crate::quotas::Quotas;
 use crate::timeouts::Timeouts;
 
@@ -322,9 +323,9 @@ impl<'a> Starter<'a> {
             .clamp(MIN_WAIT, MAX_WAIT)
     }
 
-    /// Returns the name and the path prefix of each rule. A name that is taken gets the rule's
+    /// Returns the name and the path's condition of each rule. A name that is taken gets the rule's
     /// number.
-    fn rules(&self) -> Vec<(String, Option<Scalar>)> {
+    fn rules(&self) -> Vec<(String, Option<String>)> {
         if self.paths.is_empty() {
             return vec![("default".to_owned(), None)];
         }
@@ -337,7 +338,7 @@ impl<'a> Starter<'a> {
             if !taken.insert(name.clone()) {
                 name = format!("{name}.{number}");
             }
-            rules.push((name, Some(Scalar::json(path))));
+            rules.push((name, Some(path_option::condition(path, Extent::Prefix))));
         }
 
         rules

@@ -317,7 +317,7 @@ fn missing_scope() -> Failure {
 
 /// Says what `--path` covers, if that is more than the paths below it.
 fn describe_prefix(path: &str) -> Option<String> {
-    (!path.ends_with('/')).then(|| {
+    envoy_templates::path_option::ends_in_text(path).then(|| {
         format!(
             "--path covers every path that begins with {path}, so also one such as {path}-webhook."
         )

@@ -353,9 +353,14 @@ fn a_list_or_a_pattern_is_not_taken_for_one_path_in_silence() {
     }
     run_in(
         scratch.path(),
-        &["init", "-", "--scope=shared", "--path=/payments/:id"],
+        &[
+            "init",
+            "-",
+            "--scope=shared",
+            "--path=/payments/<path:rest>/capture",
+        ],
     )
-    .expect(0, ":id is not a wildcard");
+    .expect(exit::USAGE, "no wildcard");
 }
 
 #[test]

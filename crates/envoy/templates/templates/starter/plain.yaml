@@ -76,16 +76,16 @@ rules:
   match: { path: { regex: '/grpc\.(health|reflection)\.[A-Za-z0-9.]+/[A-Za-z]+' } }
   mode: "off"
 {%- endif %}
-{%- for (name, prefix) in self.rules() %}
+{%- for (name, path) in self.rules() %}
 - name: "{{ name }}"
-  match: { methods: [POST, PATCH]{% if let Some(prefix) = prefix %}, path: { prefix: {{ prefix }} }{% endif %} }
+  match: { methods: [POST, PATCH]{% if let Some(path) = path %}, path: { {{ path }} }{% endif %} }
   {%- if has_grpc %}
   # Protect gRPC calls too. A call sends its key in the metadata, as idempotency-key.
   grpc: protect
   {%- endif %}
 # A PUT or DELETE is protected if it has a key, and is forwarded as it is otherwise.
 - name: "{{ name }}{{ crate::starter::TWIN_SUFFIX }}"
-  match: { methods: [PUT, DELETE]{% if let Some(prefix) = prefix %}, path: { prefix: {{ prefix }} }{% endif %} }
+  match: { methods: [PUT, DELETE]{% if let Some(path) = path %}, path: { {{ path }} }{% endif %} }
   {%- if !is_key_optional %}
   missing_key: pass
   {%- endif %}
