@@ -178,6 +178,14 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
         );
     }
 
+    // The rest of such a parameter would count as text, which no request has.
+    let is_open = |segment: &str| {
+        segment.matches(['{', '[', '<']).count() > segment.matches(['}', ']', '>']).count()
+    };
+    if text.split('/').any(is_open) {
+        return Err("expected each parameter within one segment, such as /payments/{id}/capture");
+    }
+
     let is_list = [",/", ";/", "|/", ", ", " /"]
         .iter()
         .any(|separator| text.contains(separator));

@@ -361,6 +361,10 @@ fn a_list_or_a_pattern_is_not_taken_for_one_path_in_silence() {
         ],
     )
     .expect(exit::USAGE, "no wildcard");
+
+    let flags = ["--scope=shared", "--path=/payments/{id:[^/]+}/capture"];
+    run_in(scratch.path(), &[&["init", "-"], &flags[..]].concat())
+        .expect(exit::USAGE, "within one segment");
 }
 
 #[test]
