@@ -115,9 +115,12 @@ class Istio(Stale):
         self.prepare()
         self.run(self.guide("push", SIDECAR_PAGE).replace("make images\n", ""))
         self.run(self.guide("init"))
+        self.run(self.guide("secret", self.secret_page))
+
+        notes = self.run('helm install idempotency "$CHART" -f values.yaml --set module.url= --dry-run=server')
+        expect(self.has_sidecars or "drains for only 5 seconds" in notes, "the install doesn't warn of Istio's default drain")
         # A node may have an earlier build under the same tag.
         self.patch_pods(f"{self.settings.registry}/envoy-idempotency-command@{self.settings.command}")
-        self.run(self.guide("secret", self.secret_page))
 
         with self.older_connections(), self.load("the guide's install", QUICK, also=FROM_SHADOW_MODE):
             printed = self.run(self.guide("install", SIDECAR_PAGE))
